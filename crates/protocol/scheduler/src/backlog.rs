@@ -41,7 +41,8 @@ impl Backlog {
 
 impl Scheduler {
     pub(crate) fn enter_backlog(&mut self, number: CallNumber, end: End) {
-        let Some(call) = self.calls.get(number) else { return };
+        // A cancelled call may have left a timer.
+        let Some(call) = self.calls.get(number).filter(|call| !call.is_answered) else { return };
         let backlog = &mut self.backlog;
         let queue = if call.is_direct() { &mut backlog.direct } else { &mut backlog.futures };
         match end {
@@ -61,7 +62,10 @@ impl Scheduler {
         while self.calls.active() < active_max
             && let Some(number) = self.backlog.pop(takes_futures)
         {
-            let Some(call) = self.calls.get(number) else { continue };
+            let call = self.calls.get(number);
+            let Some(call) = call.filter(|call| matches!(call.state, CallState::Backlog)) else {
+                continue;
+            };
             // Duplicates wait for each other as calls on a hot key do.
             if let Some(digest) = call.id_digest() {
                 let mut keys = Keys::default();
@@ -74,7 +78,7 @@ impl Scheduler {
 
     /// Says once why callers wait. Without executors, a scheduler may also have no sidecar that leads to the store.
     pub(crate) fn warn_without_executors(&mut self) {
-        let has_work = self.calls.len() + self.errands.len() > 0;
+        let has_work = self.calls.len() + self.waiting() > 0;
         let is_stalled = has_work && self.cluster.executors() == 0;
         if !std::mem::replace(&mut self.backlog.has_warned, is_stalled) && is_stalled {
             tracing::warn!(

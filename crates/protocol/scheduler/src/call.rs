@@ -8,12 +8,14 @@ use aft_api::v1::Once;
 use aft_calls::{Arguments, Value, key_digest};
 use aft_core::Map;
 use aft_core::timers::TimerId;
+use bytes::Bytes;
 
 use crate::attempt::Attempt;
-use crate::dag::Dag;
+use crate::dag::{Dag, Plan};
 use crate::line::Keys;
 use crate::retries::Retries;
 use crate::scheduler::RequestId;
+use crate::views::AttemptStory;
 
 /// Numbers the calls in the order of their arrival, so the older of two calls has the lower number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -58,7 +60,7 @@ pub(crate) enum CallState {
 }
 
 impl CallState {
-    fn is_active(&self) -> bool {
+    pub(crate) fn is_active(&self) -> bool {
         matches!(self, Self::Running(_) | Self::Committing(_))
     }
 }
@@ -67,10 +69,25 @@ pub(crate) struct Call {
     /// Also the key of the future.
     pub(crate) id: String,
     pub(crate) dag: Arc<Dag>,
+    /// Of a deployed DAG.
+    pub(crate) version: Option<u32>,
     pub(crate) arguments: BTreeMap<String, Arguments>,
     pub(crate) caller: Caller,
     /// Only with a `client_id`. The fingerprint comes from the prologue.
     pub(crate) once: Option<Box<Once>>,
+    /// As the caller has given it.
+    pub(crate) client_id: String,
+    /// The call that follows this DAG, serialized.
+    pub(crate) continuation: Option<Bytes>,
+    /// The result of the DAG before, while the continuation waits for its own DAG.
+    pub(crate) carried: Option<Box<Value>>,
+    pub(crate) is_continuation: bool,
+    /// An operator has cancelled the call while it was committing.
+    pub(crate) is_cancelled: bool,
+    /// The call has ended, and only its future remains to be written.
+    pub(crate) is_answered: bool,
+    /// The latest ones.
+    pub(crate) attempts: Vec<AttemptStory>,
     /// The size of the request.
     pub(crate) bytes: usize,
     pub(crate) arrived_at: Duration,
@@ -89,14 +106,37 @@ impl Call {
         self.once.as_ref().map(|once| key_digest(&once.id))
     }
 
+    /// Empty for none.
+    pub(crate) fn output_key(&self) -> &str {
+        match &self.caller {
+            Caller::Future { output_key, .. } => output_key,
+            Caller::Direct { .. } => "",
+        }
+    }
+
     pub(crate) fn output_digest(&self) -> Option<u64> {
-        let Caller::Future { output_key, .. } = &self.caller else { return None };
-        (!output_key.is_empty()).then(|| key_digest(output_key))
+        Some(self.output_key()).filter(|key| !key.is_empty()).map(key_digest)
+    }
+
+    /// Whether the commit of this DAG writes the future, and the output key.
+    pub(crate) fn writes_future(&self) -> bool {
+        !self.is_direct() && self.continuation.is_none()
+    }
+
+    pub(crate) fn plan(&self) -> &Plan {
+        self.dag.plan(self.retries.is_sequential)
+    }
+
+    /// The caller's arguments of a step.
+    pub(crate) fn given_to(&self, step: usize) -> &[Value] {
+        let function = &*self.dag.steps[step].function;
+        let given = self.arguments.get(function).filter(|_| !function.is_empty());
+        given.map_or(&[], |given| &given.values)
     }
 
     /// Whether the call needs a commit even if no function writes.
     pub(crate) fn stores_result(&self) -> bool {
-        !self.is_direct() || self.once.is_some()
+        self.writes_future() || self.once.is_some()
     }
 
     pub(crate) fn attempt(&mut self) -> Option<&mut Attempt> {
@@ -179,6 +219,12 @@ impl Calls {
     /// The calls with a direct response, oldest first.
     pub(crate) fn direct(&self) -> impl Iterator<Item = (CallNumber, &Call)> {
         self.direct.iter().filter_map(|number| Some((*number, self.get(*number)?)))
+    }
+
+    /// In any order.
+    pub(crate) fn unfinished(&self) -> impl Iterator<Item = (CallNumber, &Call)> {
+        let all = self.by_number.iter().map(|(number, call)| (*number, call.as_ref()));
+        all.filter(|(_, call)| !call.is_answered)
     }
 
     pub(crate) fn len(&self) -> usize {

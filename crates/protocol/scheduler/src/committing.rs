@@ -8,16 +8,17 @@ use aft_api::v1::{
     Change, Failure, Once, Outcome, ResultFormat, State, StoredResult, TransactRequest,
     TransactResponse,
 };
-use aft_calls::{Commit, Finished, Raised, Value, to_sidecar};
+use aft_calls::{Commit, Finished, Value, to_sidecar};
 use bytes::Bytes;
 use prost::Message;
 
 use crate::answering::Answer;
 use crate::call::{Call, CallNumber, CallState, Caller, OrderedCommit};
-use crate::errands::{Errand, Purpose, change, put_step};
+use crate::errands::{Errand, Purpose, change, publication_of, put_step};
 use crate::names::result_key;
 use crate::orders::{OrderId, Work};
 use crate::scheduler::Scheduler;
+use crate::views::CallError;
 
 /// The largest result that the door stores with the outcome of an id. A larger one gets a key.
 const RESULT_BYTES_MAX: usize = 1 << 20;
@@ -28,23 +29,38 @@ impl Scheduler {
     /// Ends an attempt whose last function has returned.
     pub(crate) fn commit(&mut self, number: CallNumber, order: OrderId, finished: Finished) {
         let Some(call) = self.calls.get_mut(number) else { return };
-        let result = finished.results.into_iter().next().unwrap_or_default();
+        let dag = call.dag.clone();
+        let output = call.output_digest().filter(|_| call.writes_future());
+        let Some(attempt) = call.attempt() else { return };
+        // An epilogue has no result of its own.
+        let own = finished.results.into_iter().next();
+        let result = own.or_else(|| attempt.result(&dag)).unwrap_or_default();
         // The sidecar holds the attempt if there is anything to commit.
         if finished.held_id.is_empty() {
             return self.answer(number, Answer::Committed(result));
         }
-        let output = call.output_digest();
-        let Some(attempt) = call.attempt() else { return };
         attempt.keys.add(&[], output.as_slice());
         if !self.line.may_commit(number, &attempt.keys) {
+            call.note_setback("an older call needs one of its keys", "");
             self.release(order);
             self.join_line(number);
             return self.wait_for_turn(number);
         }
         let keys = std::mem::take(&mut attempt.keys);
         self.line.begin_commit(&keys);
-        let message = to_sidecar::Message::Commit(commit_of(call, &result));
-        let losses = call.retries.losses_of(call.dag.last);
+        let has_merged_output = attempt.has_merged_output || finished.has_merged_output;
+        let mut commit = commit_of(call, &result, has_merged_output);
+        if self.config.publishes && keys.has_writes() {
+            let future = if call.writes_future() { call.id.as_str() } else { "" };
+            commit.steps.push(put_step(vec![publication_of(future)]));
+        }
+        let losses = call.retries.losses_of(dag.last);
+        if self.has_peers {
+            let arrived_at = call.arrived_at;
+            commit.arrived_ms = self.unix_ms(arrived_at);
+            commit.written = keys.written().collect();
+        }
+        let message = to_sidecar::Message::Commit(commit);
         let ordered = OrderedCommit { id: finished.held_id, result, keys };
         self.stop(number, CallState::Committing(Box::new(ordered)));
         self.order(order, Work::Commit(number), losses, message);
@@ -126,13 +142,10 @@ impl Scheduler {
     }
 
     /// Fails a call whose function has raised, unless the writes of a committed duplicate may be the cause.
-    pub(crate) fn confirm_error(&mut self, number: CallNumber, function: &str, raised: Raised) {
+    pub(crate) fn confirm_error(&mut self, number: CallNumber, error: Box<CallError>) {
         let Some(call) = self.calls.get(number) else { return };
-        tracing::debug!(call = call.id, "{:?}", raised.traceback);
-        let text = if raised.text.is_empty() { raised.class_name } else { raised.text };
-        let error = if function.is_empty() { text } else { format!("{function}: {text}") };
         let Some(once) = call.once.as_ref().filter(|_| !call.retries.has_committed) else {
-            return self.answer(number, Answer::Error(error));
+            return self.answer(number, Answer::Raised(error));
         };
         let request = outcome_request(once.id.clone(), true);
         let until = self.now + self.config.deadline;
@@ -145,13 +158,13 @@ impl Scheduler {
     pub(crate) fn end_confirming(
         &mut self,
         number: CallNumber,
-        error: String,
+        error: Box<CallError>,
         outcome: Result<TransactResponse, Failure>,
     ) {
         if outcome.is_ok_and(|response| response.state() == State::Committed) {
             self.fetch_replay(number);
         } else {
-            self.answer(number, Answer::Error(error));
+            self.answer(number, Answer::Raised(error));
         }
     }
 
@@ -181,15 +194,17 @@ impl Scheduler {
 }
 
 /// What a commit stores beside the writes of the functions.
-fn commit_of(call: &Call, result: &Value) -> Commit {
+fn commit_of(call: &Call, result: &Value, has_merged_output: bool) -> Commit {
     if !call.stores_result() {
         return Commit::default();
     }
     let value = Bytes::from(result.encode_to_vec());
     let mut changes: Vec<Change> = Vec::new();
-    if let Caller::Future { output_key, lifetime, .. } = &call.caller {
+    if let Caller::Future { output_key, lifetime, .. } = &call.caller
+        && call.writes_future()
+    {
         changes.push(change(call.id.clone(), value.clone(), *lifetime));
-        if !output_key.is_empty() {
+        if !output_key.is_empty() && !has_merged_output {
             changes.push(change(output_key.clone(), value.clone(), None));
         }
     }
@@ -201,7 +216,7 @@ fn commit_of(call: &Call, result: &Value) -> Commit {
         StoredResult { format: ResultFormat::NotStored.into(), ..StoredResult::default() }
     });
     let steps = if changes.is_empty() { Vec::new() } else { vec![put_step(changes)] };
-    Commit { steps, once: call.once.as_deref().cloned(), result }
+    Commit { steps, once: call.once.as_deref().cloned(), result, ..Commit::default() }
 }
 
 fn outcome_request(id: String, keep_open: bool) -> TransactRequest {

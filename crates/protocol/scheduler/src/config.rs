@@ -17,6 +17,12 @@ pub struct Config {
     pub deduplicates: bool,
     /// The functions that run only on certain executors.
     pub places: Vec<Place>,
+    /// Whether a function prefers the executor that last had the same reference.
+    pub prefers_locality: bool,
+    /// Whether clients read Anna directly, so that an answer must wait until its commit is published there.
+    pub publishes: bool,
+    /// The time since the Unix epoch at which the driver's clock showed 0. No guarantee depends on it.
+    pub epoch: Duration,
 }
 
 /// Keeps a function on the executors of one machine.
@@ -37,6 +43,9 @@ impl Default for Config {
             future_lifetime: None,
             deduplicates: true,
             places: Vec::new(),
+            prefers_locality: true,
+            publishes: false,
+            epoch: Duration::ZERO,
         }
     }
 }

@@ -1,13 +1,18 @@
 //! A DAG with its code, and the order in which its functions run.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use aft_calls::Task;
 use aft_core::abbreviated;
 use bytes::Bytes;
-use sha2::{Digest, Sha256};
+
+use crate::code::Code;
+use crate::views::Subject;
 
 /// The number of the step without a function, which comes before all sources.
 pub(crate) const PROLOGUE: usize = 0;
+const CYCLE: &str = "its connections have a cycle";
 const FUNCTIONS_MAX: usize = 10_000;
 /// What does not fit into a token would need a key, which Anna never frees.
 const TOKEN_CHARS_MAX: usize = 4 << 20;
@@ -16,28 +21,39 @@ const JOIN_CHARS_MAX: usize = 16 << 20;
 /// A token needs room to name what waits in the store.
 const TOKEN_CHARS_MIN: usize = 6_000;
 
-/// The body of a registered function.
-#[derive(Clone, Default)]
-pub(crate) struct Code {
-    pub(crate) id: Bytes,
-    pub(crate) body: Bytes,
-}
-
-impl Code {
-    pub(crate) fn new(body: Bytes) -> Self {
-        Self { id: Bytes::copy_from_slice(&Sha256::digest(&body)[..16]), body }
-    }
-}
-
-/// The prologue, or one function.
+/// The prologue, one function, or the epilogue.
 #[derive(Default)]
 pub(crate) struct Step {
-    pub(crate) function: String,
+    pub(crate) function: Arc<str>,
     pub(crate) code: Code,
     /// The steps whose results are its last arguments, in the order of the DAG's connections.
     pub(crate) inputs: Vec<usize>,
     /// The number of steps that have this one among their inputs.
     pub(crate) consumers: usize,
+    pub(crate) is_sink: bool,
+    pub(crate) is_conditional: bool,
+    pub(crate) needs_gpu: bool,
+    is_batching: bool,
+    invalid_results: Vec<Bytes>,
+}
+
+impl Step {
+    /// A task of this step, without its code and without all that belongs to a call.
+    pub(crate) fn task(&self) -> Task {
+        Task {
+            function: self.function.to_string(),
+            code_id: self.code.id.clone(),
+            source_id: self
+                .code
+                .source
+                .as_ref()
+                .map(|source| source.id.clone())
+                .unwrap_or_default(),
+            invalid_results: self.invalid_results.clone(),
+            is_batching: self.is_batching,
+            ..Task::default()
+        }
+    }
 }
 
 /// Which step continues the transaction of which others.
@@ -49,10 +65,14 @@ pub(crate) struct Plan {
 }
 
 pub(crate) struct Dag {
-    pub(crate) name: String,
+    pub(crate) subject: Subject,
     pub(crate) steps: Vec<Step>,
-    /// The step whose result is that of the call. It runs after all others.
+    /// The functions without a successor. The last one runs after the others.
+    pub(crate) sinks: Vec<usize>,
+    /// The step that holds the attempt for its commit: the last sink, or an epilogue after it.
     pub(crate) last: usize,
+    pub(crate) has_conditions: bool,
+    pub(crate) isolation: Option<i32>,
     parallel: Plan,
     sequential: Plan,
 }
@@ -62,25 +82,65 @@ impl Dag {
     pub(crate) fn new(registered: &aft_calls::Dag) -> Result<Self, String> {
         let mut steps = steps_of(registered)?;
         connect(&mut steps, &registered.connections)?;
+        let sinks: Vec<_> = (1..steps.len()).filter(|step| steps[*step].consumers == 0).collect();
+        sinks.iter().for_each(|sink| steps[*sink].is_sink = true);
+        let (&last_sink, earlier_sinks) = sinks.split_last().ok_or(CYCLE)?;
         let mut predecessors: Vec<_> = steps.iter().map(|step| step.inputs.clone()).collect();
-        let last = join_sinks(&mut predecessors)?;
+        // One commit must have the writes of all sinks.
+        predecessors[last_sink].extend(earlier_sinks);
         predecessors[1..].iter_mut().filter(|of| of.is_empty()).for_each(|of| of.push(PROLOGUE));
+        let has_conditions = steps.iter().any(|step| step.is_conditional);
+        // The last sink cannot hold the attempt if it may be skipped, or may run in a batch.
+        let has_epilogue = has_conditions || steps[last_sink].is_batching;
+        let last = if has_epilogue { steps.len() } else { last_sink };
+        if has_epilogue {
+            steps.push(Step::default());
+            predecessors.push(sinks.clone());
+        }
         let parallel = Plan::new(predecessors);
-        let sequential = parallel.in_sequence().ok_or("its connections have a cycle")?;
-        Ok(Self { name: registered.name.clone(), steps, last, parallel, sequential })
+        let sequential = parallel.in_sequence().ok_or(CYCLE)?;
+        let subject = Subject { name: registered.name.as_str().into(), is_function: false };
+        Ok(Self {
+            subject,
+            steps,
+            sinks,
+            last,
+            has_conditions,
+            isolation: None,
+            parallel,
+            sequential,
+        })
     }
 
     /// The DAG of a function that is called on its own.
     pub(crate) fn single(function: &str, code: Code) -> Self {
-        let step = Step { function: function.to_owned(), code, ..Step::default() };
+        let step = Step { function: function.into(), code, is_sink: true, ..Step::default() };
         let plan = || Plan::new(vec![Vec::new(), vec![PROLOGUE]]);
         Self {
-            name: function.to_owned(),
+            subject: Subject { name: step.function.clone(), is_function: true },
             steps: vec![Step::default(), step],
+            sinks: vec![1],
             last: 1,
+            has_conditions: false,
+            isolation: None,
             parallel: plan(),
             sequential: plan(),
         }
+    }
+
+    /// The steps from 1 on, without an epilogue.
+    pub(crate) fn functions(&self) -> impl Iterator<Item = &Step> {
+        self.steps.iter().filter(|step| !step.function.is_empty())
+    }
+
+    pub(crate) fn last_sink(&self) -> usize {
+        self.sinks.last().copied().unwrap_or(self.last)
+    }
+
+    /// Whether one run of a step can serve several calls. A join and a condition need the transaction of their call.
+    pub(crate) fn can_batch(&self, step: usize) -> bool {
+        let Step { is_batching, is_conditional, .. } = self.steps[step];
+        is_batching && !is_conditional && self.parallel.predecessors[step].len() == 1
     }
 
     pub(crate) fn plan(&self, is_sequential: bool) -> &Plan {
@@ -98,13 +158,19 @@ fn steps_of(dag: &aft_calls::Dag) -> Result<Vec<Step>, String> {
         if name.is_empty() {
             return Err("one of its functions has no name".to_owned());
         }
-        if function.is_conditional || function.is_batching || function.needs_gpu {
-            return Err(format!(
-                "this scheduler runs no conditional, batching or GPU function, such as {:?}",
-                abbreviated(name)
-            ));
-        }
-        steps.push(Step { function: name.clone(), ..Step::default() });
+        steps.push(Step {
+            function: name.as_str().into(),
+            is_conditional: function.is_conditional,
+            needs_gpu: function.needs_gpu,
+            is_batching: function.is_batching,
+            // A slice would keep the whole release in memory.
+            invalid_results: function
+                .invalid_results
+                .iter()
+                .map(|result| Bytes::copy_from_slice(result))
+                .collect(),
+            ..Step::default()
+        });
     }
     Ok(steps)
 }
@@ -119,7 +185,7 @@ fn connect(steps: &mut [Step], connections: &[aft_calls::Connection]) -> Result<
     let number_of = |name: &String| {
         let unknown =
             || format!("a connection names {:?}, which is not in its functions", abbreviated(name));
-        numbers.get(name).copied().ok_or_else(unknown)
+        numbers.get(name.as_str()).copied().ok_or_else(unknown)
     };
     let mut known = BTreeSet::new();
     for connection in connections {
@@ -131,16 +197,6 @@ fn connect(steps: &mut [Step], connections: &[aft_calls::Connection]) -> Result<
         }
     }
     Ok(())
-}
-
-/// Lets the last sink run after the others, so that one commit has all writes. Returns that sink.
-fn join_sinks(predecessors: &mut [Vec<usize>]) -> Result<usize, String> {
-    let sources: BTreeSet<usize> = predecessors.iter().flatten().copied().collect();
-    let mut sinks: Vec<_> =
-        (1..predecessors.len()).filter(|step| !sources.contains(step)).collect();
-    let last = sinks.pop().ok_or("its connections have a cycle")?;
-    predecessors[last].extend(sinks);
-    Ok(last)
 }
 
 impl Plan {

@@ -9,14 +9,17 @@ use aft_api::v1::{
 };
 use aft_calls::{Function, FunctionCall, to_sidecar};
 use aft_node::Refusal;
+use aft_wire::anna::SetValue;
 use bytes::Bytes;
 use prost::Message;
 
 use crate::call::CallNumber;
-use crate::dag::Dag;
+use crate::catalog;
+use crate::fetching::Fetch;
 use crate::orders::{Work, silence};
 use crate::retries::{backoff, is_temporary};
 use crate::scheduler::{RequestId, Scheduler, Timer};
+use crate::views::CallError;
 
 /// The most errands that sidecars have at a time.
 const SENT_MAX: usize = 256;
@@ -29,7 +32,11 @@ pub(crate) enum Purpose {
     StoreFunction(RequestId, Function),
     IndexFunction(RequestId),
     ListFunctions(RequestId, String),
-    LoadDag(RequestId, Box<Dag>),
+    LoadDag(RequestId, Box<aft_calls::Dag>),
+    ReadCatalog,
+    FetchRelease(Box<Fetch>),
+    StoreRelease(Box<catalog::Entry>),
+    AddEntry(Box<catalog::Entry>),
     LoadFunction(RequestId, FunctionCall),
     Settle {
         call: CallNumber,
@@ -38,12 +45,16 @@ pub(crate) enum Purpose {
     },
     Confirm {
         call: CallNumber,
-        error: String,
+        error: Box<CallError>,
     },
     FetchResult(CallNumber),
     CheckFuture {
         call: CallNumber,
         error: Bytes,
+    },
+    CheckOutput {
+        call: CallNumber,
+        result: Bytes,
     },
     WriteFuture {
         call: CallNumber,
@@ -99,9 +110,9 @@ impl Errand {
         Self::step(step::Step::Get(Get { keys, sets: true, ..Get::default() }), purpose)
     }
 
-    /// Writes a key under one id, because the commit of a repetition could replace a later write.
-    pub(crate) fn put(change: Change, purpose: Purpose) -> Self {
-        let mut errand = Self::step(step::Step::Put(Put { changes: vec![change] }), purpose);
+    /// Writes keys under one id, because the commit of a repetition could replace a later write.
+    pub(crate) fn put(changes: Vec<Change>, purpose: Purpose) -> Self {
+        let mut errand = Self::step(step::Step::Put(Put { changes }), purpose);
         errand.request.once = Some(Once { is_generated: true, ..Once::default() });
         errand
     }
@@ -112,6 +123,15 @@ impl Errand {
 
     pub(crate) fn with_reserved_keys(mut self) -> Self {
         self.request.reserved = true;
+        self
+    }
+
+    /// With `is_wanted`, the sidecar publishes the commit in Anna before it acknowledges it.
+    pub(crate) fn published(mut self, is_wanted: bool) -> Self {
+        if is_wanted {
+            self.request.steps.push(put_step(vec![publication_of("")]));
+            self.request.reserved = true;
+        }
         self
     }
 
@@ -262,7 +282,14 @@ impl Scheduler {
             }
             Purpose::IndexFunction(request) => self.end_registration(request, result),
             Purpose::ListFunctions(request, prefix) => self.end_listing(request, &prefix, result),
-            Purpose::LoadDag(request, dag) => self.end_dag_registration(request, *dag, result),
+            Purpose::LoadDag(request, dag) => self.store_dag(request, *dag, result),
+            Purpose::ReadCatalog => self.end_catalog_read(result),
+            Purpose::FetchRelease(fetch) => self.continue_fetch(*fetch, result),
+            Purpose::StoreRelease(entry) => self.end_release_write(*entry, result),
+            Purpose::AddEntry(entry) => self.end_entry_write(&entry, result),
+            Purpose::CheckOutput { call, result: value } => {
+                self.end_output_check(call, value, result)
+            }
             Purpose::LoadFunction(request, call) => self.call_loaded(request, call, result),
             Purpose::Settle { call, sidecar, failure } => {
                 self.end_settling(call, (sidecar, failure), result)
@@ -282,12 +309,25 @@ pub(crate) fn change(key: String, value: Bytes, lifetime: Option<Duration>) -> C
     Change { key, value, ttl_ms, ..Change::default() }
 }
 
+/// The write that makes a sidecar publish this future after the commit's other keys. With an empty key, it publishes all of them
+/// before it acknowledges the commit.
+pub(crate) fn publication_of(future: &str) -> Change {
+    change("_aft.cloudburst/answer".to_owned(), Bytes::copy_from_slice(future.as_bytes()), None)
+}
+
 pub(crate) fn put_step(changes: Vec<Change>) -> Step {
     Step { step: Some(step::Step::Put(Put { changes })) }
 }
 
 pub(crate) fn entries_of(response: TransactResponse) -> impl Iterator<Item = Entry> {
     response.results.into_iter().flat_map(|result| result.entries)
+}
+
+/// No members if the entry has no set.
+pub(crate) fn members_of(entry: Entry) -> Vec<Bytes> {
+    let set =
+        entry.value.filter(|_| entry.lattice != 0).and_then(|value| SetValue::decode(value).ok());
+    set.unwrap_or_default().values
 }
 
 /// The entry of a get of one key, if that has a value.

@@ -11,12 +11,18 @@
 //!
 //! A call passes these files in their order:
 //!
-//! - `intake` accepts it as a `call`, of a `dag` from the `registry`. The `backlog` admits it.
-//! - `running` sends its functions to the executors that `cluster` chooses. `attempt` says which functions are ready.
+//! - `intake` accepts it as a `call`, of a `dag` from the `directory`, or of a function from the `registry`. The `backlog` admits it.
+//! - `running` sends its functions to the executors that `cluster` chooses, as `tasks` or in `batches`. `attempt` says which
+//!   functions are ready, and `locality` where their references are.
 //! - `retries` decides what follows a failure, and the `line` orders the calls that need a hot key. `references` has those that
 //!   wait for a key.
 //! - `committing` orders the commit, and settles its outcome.
-//! - `answering` tells the caller. `session` keeps what later calls must see.
+//! - `answering` tells the caller, or hands over to `continuations`. `session` keeps what later calls must see.
+//!
+//! A `release` passes `deploying`, which loads its `code` on executors, and `changes`, which adds it to the `catalog`. The
+//! `directory` follows that catalog, `fetching` reads its releases, and `needs` tells the sidecars which code to keep.
+//!
+//! `stories` and `operating` serve operators, with the types in `views`.
 //!
 //! `scheduler` faces the driver. `orders` follows all work at sidecars, and notices its loss. `errands` are the scheduler's own
 //! requests to the store, such as those for the `objects` of clients. `names` derives keys and ids.
@@ -25,24 +31,43 @@
 mod answering;
 mod attempt;
 mod backlog;
+mod batches;
 mod call;
+mod catalog;
+mod changes;
 mod cluster;
+mod code;
 mod committing;
 mod config;
+mod continuations;
 mod dag;
+mod deploying;
+mod directory;
 mod errands;
+mod fetching;
 mod intake;
 mod line;
+mod locality;
 mod names;
+mod needs;
 mod objects;
+mod operating;
 mod orders;
 mod references;
 mod registry;
+mod release;
 mod retries;
 mod running;
 mod scheduler;
 mod session;
+mod stories;
+mod tasks;
+mod views;
 
 pub use answering::error_text_of;
 pub use config::{Config, Place};
 pub use scheduler::{Link, Output, Reply, Request, RequestId, Scheduler};
+pub use views::{
+    AttemptStory, Availability, CallError, Cancellation, ExecutorView, Fate, Outcome, RunStory,
+    Story, Subject, SubjectView, VersionView,
+};

@@ -95,6 +95,10 @@ impl Line {
         self.places.contains_key(&call)
     }
 
+    pub(crate) fn keys_of(&self, call: CallNumber) -> impl Iterator<Item = u64> {
+        self.places.get(&call).into_iter().flat_map(|keys| keys.0.keys().copied())
+    }
+
     /// Whether no older call clashes with a call, and no commit can change what it is about to read.
     pub(crate) fn may_start(&self, call: CallNumber) -> bool {
         let mut keys = self.places.get(&call).into_iter().flat_map(|keys| &keys.0);

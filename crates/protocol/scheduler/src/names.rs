@@ -31,7 +31,12 @@ pub(crate) fn transaction_id(dag: &str, client_id: &str) -> String {
 
 /// The key of a result that is too large to be stored with the outcome of its id.
 pub(crate) fn result_key(transaction_id: &str) -> String {
-    format!("_aft.cloudburst/{}", transaction_id.strip_suffix("-0").unwrap_or(transaction_id))
+    format!("_aft.cloudburst/{}", stem_of(transaction_id))
+}
+
+/// The part of a transaction id that its result key has. It is also the `client_id` of a continuation that has none.
+pub(crate) fn stem_of(transaction_id: &str) -> &str {
+    transaction_id.strip_suffix("-0").unwrap_or(transaction_id)
 }
 
 /// A string as Python's `json.dumps` writes it, which is in ASCII.

@@ -62,7 +62,8 @@ impl Scheduler {
     pub(crate) fn put_object(&mut self, request: RequestId, key: String, value: Bytes) {
         if self.may_write(request, &key) {
             let purpose = Purpose::WriteObject(request, key_digest(&key));
-            self.errands.submit(Errand::put(change(key, value, None), purpose));
+            let errand = Errand::put(vec![change(key, value, None)], purpose);
+            self.errands.submit(errand.published(self.config.publishes));
         }
     }
 
@@ -70,7 +71,8 @@ impl Scheduler {
     pub(crate) fn merge_object(&mut self, request: RequestId, merge: Merge) {
         if self.may_write(request, &merge.key) {
             let purpose = Purpose::WriteObject(request, key_digest(&merge.key));
-            self.errands.submit(Errand::step(step::Step::Merge(merge), purpose));
+            let errand = Errand::step(step::Step::Merge(merge), purpose);
+            self.errands.submit(errand.published(self.config.publishes));
         }
     }
 

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use aft_api::ErrorCode;
 use aft_api::v1::{Failure, Mark, TransactResponse};
-use aft_calls::{Done, PROTOCOL, Status, ToSidecar, to_sidecar};
+use aft_calls::{Done, Mail, PROTOCOL, Status, ToSidecar, to_sidecar};
 
+use crate::batches::Members;
 use crate::call::CallNumber;
 use crate::cluster::ExecutorId;
 use crate::errands::Errand;
-use crate::scheduler::{Link, Output, Scheduler};
+use crate::scheduler::{Link, Output, RequestId, Scheduler};
 
 /// A sidecar sends four statuses in this time.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -27,8 +28,23 @@ pub(crate) struct Placement {
 
 pub(crate) enum Work {
     Run(Placement),
+    Batch(Members),
+    /// A function of this deployment.
+    Load(RequestId, ExecutorId),
     Commit(CallNumber),
     Errand(Box<Errand>),
+}
+
+impl Work {
+    /// `None` unless the order is a run.
+    fn executor(&self) -> Option<ExecutorId> {
+        match self {
+            Self::Run(Placement { executor, .. })
+            | Self::Batch(Members { executor, .. })
+            | Self::Load(_, executor) => Some(*executor),
+            Self::Commit(_) | Self::Errand(_) => None,
+        }
+    }
 }
 
 /// Names an order towards its sidecar.
@@ -42,6 +58,7 @@ struct Order {
     sidecar: u64,
     work: Work,
     patience: Duration,
+    sent_at: Duration,
     /// When the order was sent, or last named in a status.
     heard_at: Duration,
 }
@@ -62,6 +79,18 @@ impl Orders {
         OrderId { sidecar, number: self.last_number }
     }
 
+    /// The executor of an open run, and when it was sent.
+    pub(crate) fn run_of(&self, number: u64) -> Option<(ExecutorId, Duration)> {
+        let order = self.open.get(&number)?;
+        Some((order.work.executor()?, order.sent_at))
+    }
+
+    /// The open orders of a sidecar, oldest first.
+    pub(crate) fn at(&self, sidecar: u64) -> impl Iterator<Item = (u64, &Work)> {
+        let own = self.open.iter().filter(move |(_, order)| order.sidecar == sidecar);
+        own.map(|(number, order)| (*number, &order.work))
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.open.is_empty()
     }
@@ -76,13 +105,12 @@ impl Scheduler {
         losses: u32,
         message: to_sidecar::Message,
     ) {
-        if let Work::Run(placement) = &work
-            && let Some(executor) = self.cluster.executor(placement.executor)
-        {
-            executor.runs += 1;
+        if let Some(executor) = work.executor() {
+            self.cluster.begin_run(executor);
         }
         let patience = PATIENCE * (1 << losses.min(DOUBLINGS_MAX));
-        let order = Order { sidecar: id.sidecar, work, patience, heard_at: self.now };
+        let order =
+            Order { sidecar: id.sidecar, work, patience, sent_at: self.now, heard_at: self.now };
         self.orders.open.insert(id.number, order);
         self.send(id, message);
     }
@@ -98,7 +126,7 @@ impl Scheduler {
         self.send(id, to_sidecar::Message::Release(Mark {}));
     }
 
-    fn send(&mut self, id: OrderId, message: to_sidecar::Message) {
+    pub(crate) fn send(&mut self, id: OrderId, message: to_sidecar::Message) {
         if let Some((on, scheduler)) = self.cluster.route_to(id.sidecar) {
             let message = ToSidecar { scheduler, order: id.number, message: Some(message) };
             self.outputs.push_back(Output::Send { on, message });
@@ -107,11 +135,8 @@ impl Scheduler {
 
     fn close(&mut self, number: u64) -> Option<Order> {
         let order = self.orders.open.remove(&number)?;
-        if let Work::Run(placement) = &order.work
-            && let Some(executor) = self.cluster.executor(placement.executor)
-        {
-            // An executor that has connected again counts from 0.
-            executor.runs = executor.runs.saturating_sub(1);
+        if let Some(executor) = order.work.executor() {
+            self.cluster.end_run(executor);
         }
         Some(order)
     }
@@ -132,6 +157,7 @@ impl Scheduler {
             );
         }
         if status.has_other_schedulers {
+            self.has_peers = true;
             self.session.share();
         }
         for number in &status.orders {
@@ -141,20 +167,33 @@ impl Scheduler {
                 order.heard_at = self.now;
             }
         }
+        if self.cluster.route_to(sidecar).is_none() {
+            self.announcements.send_soon();
+        }
         self.cluster.update(self.now, sidecar, link, status);
     }
 
     pub(crate) fn take_done(&mut self, sidecar: u64, number: u64, done: Done) {
         let id = OrderId { sidecar, number };
         match self.work_of(id) {
-            Some(Work::Run(placement)) => {
-                let placement = *placement;
-                self.close(number);
-                self.end_run(id, placement, done);
-            }
             Some(Work::Commit(_) | Work::Errand(_)) => {}
+            Some(_) => match self.close(number).map(|order| order.work) {
+                Some(Work::Run(placement)) => self.end_run(id, placement, done),
+                Some(Work::Batch(members)) => self.end_batch(number, members, done),
+                Some(Work::Load(request, executor)) => {
+                    self.end_load(request, executor, done.ending)
+                }
+                Some(Work::Commit(_) | Work::Errand(_)) | None => {}
+            },
             // The release may have overtaken its run.
             None => self.release(id),
+        }
+    }
+
+    /// As in Cloudburst, a message for an executor that does not exist is dropped.
+    pub(crate) fn forward_mail(&mut self, mail: Mail) {
+        if let Some(sidecar) = self.cluster.sidecar_of(&mail.to) {
+            self.send(OrderId { sidecar, number: 0 }, to_sidecar::Message::Mail(mail));
         }
     }
 
@@ -168,7 +207,7 @@ impl Scheduler {
         match self.close(number).map(|order| order.work) {
             Some(Work::Commit(call)) => self.end_commit(call, sidecar, response),
             Some(Work::Errand(errand)) => self.continue_errand(*errand, sidecar, response),
-            Some(Work::Run(_)) | None => {}
+            Some(Work::Run(_) | Work::Batch(_) | Work::Load(..)) | None => {}
         }
     }
 
@@ -184,6 +223,8 @@ impl Scheduler {
             self.release(OrderId { sidecar, number });
             match work {
                 Work::Run(placement) => self.lose_run(placement),
+                Work::Batch(members) => self.end_batch(number, members, Done::default()),
+                Work::Load(request, executor) => self.end_load(request, executor, None),
                 Work::Commit(call) => self.end_commit(call, sidecar, silence().into()),
                 Work::Errand(errand) => self.continue_errand(*errand, sidecar, silence().into()),
             }

@@ -53,6 +53,10 @@ impl References {
         }
     }
 
+    pub(crate) fn key_of(&self, call: CallNumber) -> Option<&str> {
+        self.waits.get(&call).map(|wait| wait.key.as_str())
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.waits.is_empty() && self.by_key.is_empty()
     }
@@ -62,6 +66,9 @@ impl Scheduler {
     /// Ends an attempt that has found no value under a key, and lets its call wait.
     pub(crate) fn wait_for_keys(&mut self, number: CallNumber, missing: MissingKeys) {
         let MissingKeys { first: key, count } = missing;
+        if let Some(call) = self.calls.get_mut(number) {
+            call.note_setback("a reference has no value yet", "");
+        }
         self.stop(number, CallState::Pausing);
         self.give_up_keys(number);
         let wait = match self.references.remove(number) {

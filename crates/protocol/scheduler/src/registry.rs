@@ -1,65 +1,63 @@
-//! The registered functions and DAGs. Functions are in the store, under Cloudburst's own keys.
+//! The registered functions, which are in the store under Cloudburst's own keys, and the DAGs that are made of them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use aft_api::v1::{Entry, Failure, Merge, TransactResponse, step};
-use aft_calls::{CloudburstError, Function, Names};
+use aft_calls::{CloudburstError, DeployedDag, Function, Names, RELEASE_BYTES_MAX};
 use aft_core::abbreviated;
-use aft_wire::anna::SetValue;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::dag::{Code, Dag};
-use crate::errands::{Errand, Purpose, change, entries_of, first_entry};
+use crate::changes::{Change, Edit};
+use crate::code::{Code, digest_of};
+use crate::dag::Dag;
+use crate::deploying::NO_GPU;
+use crate::errands::{Errand, Purpose, change, entries_of, members_of};
+use crate::release::id_of;
 use crate::scheduler::{Reply, RequestId, Scheduler};
 
-const FUNCTIONS: &str = "funcs/";
+/// The scheduler writes the first one. Cloudburst's branch aft-support has stored functions under the second one.
+const PREFIXES: [&str; 2] = ["funcs/", "funcs:"];
 /// The name under which the set with the keys of all functions is stored.
 const INDEX: &str = "index-allfuncs";
 /// A function is read from the store again after this time, since another scheduler may have registered it anew.
 const CODE_KEPT: Duration = Duration::from_secs(5);
-const DAGS_MAX: usize = 10_000;
+
+/// What the store has of a function.
+pub(crate) struct Registration {
+    pub(crate) body: Bytes,
+    pub(crate) timestamp_ns: u64,
+}
 
 /// A function that is called on its own.
 struct Single {
     dag: Arc<Dag>,
-    /// The timestamp of its registration.
-    version: u64,
+    timestamp_ns: u64,
     until: Duration,
 }
 
 #[derive(Default)]
 pub(crate) struct Registry {
-    dags: BTreeMap<String, Arc<Dag>>,
     singles: BTreeMap<String, Single>,
 }
 
 impl Registry {
-    pub(crate) fn dag(&self, name: &str) -> Option<Arc<Dag>> {
-        self.dags.get(name).cloned()
-    }
-
     pub(crate) fn single(&self, now: Duration, name: &str) -> Option<Arc<Dag>> {
         let single = self.singles.get(name).filter(|single| now < single.until);
         single.map(|single| single.dag.clone())
     }
 
     /// Keeps the code of a function. A read that has crossed a registration does not bring the older code back.
-    pub(crate) fn keep(
-        &mut self,
-        now: Duration,
-        name: &str,
-        body: Bytes,
-        version: u64,
-    ) -> Arc<Dag> {
-        let is_newer = |kept: &&Single| now < kept.until && kept.version > version;
+    pub(crate) fn keep(&mut self, now: Duration, name: &str, found: Registration) -> Arc<Dag> {
+        let Registration { body, timestamp_ns } = found;
+        let is_newer = |kept: &&Single| now < kept.until && kept.timestamp_ns > timestamp_ns;
         if let Some(newer) = self.singles.get(name).filter(is_newer) {
             return newer.dag.clone();
         }
-        let dag = Arc::new(Dag::single(name, Code::new(body)));
-        let single = Single { dag: dag.clone(), version, until: now + CODE_KEPT };
+        let dag = Arc::new(Dag::single(name, Code::registered(name, timestamp_ns, body)));
+        let single = Single { dag: dag.clone(), timestamp_ns, until: now + CODE_KEPT };
         self.singles.insert(name.to_owned(), single);
         dag
     }
@@ -67,28 +65,24 @@ impl Registry {
     pub(crate) fn forget_old_code(&mut self, now: Duration) {
         self.singles.retain(|_, single| now < single.until);
     }
-
-    fn check_room(&self, name: &str) -> Result<(), (CloudburstError, String)> {
-        if self.dags.contains_key(name) {
-            let why =
-                format!("the DAG {:?} is registered already; delete it first", abbreviated(name));
-            return Err((CloudburstError::DagAlreadyExists, why));
-        }
-        if self.dags.len() >= DAGS_MAX {
-            let why = format!("a scheduler has at most {DAGS_MAX} DAGs");
-            return Err((CloudburstError::NoResources, why));
-        }
-        Ok(())
-    }
 }
 
-pub(crate) fn function_key(name: &str) -> String {
-    [FUNCTIONS, name].concat()
+pub(crate) fn function_keys(name: &str) -> [String; 2] {
+    PREFIXES.map(|prefix| [prefix, name].concat())
 }
 
-/// The body in the entry of a function's key.
-pub(crate) fn body_of(entry: &Entry) -> Option<Bytes> {
-    entry.value.clone().filter(|_| entry.lattice == 0)
+/// One element for each function whose [`function_keys`] were read.
+pub(crate) fn registrations_in(response: TransactResponse) -> Vec<Option<Registration>> {
+    let registration = |entry: &Entry| {
+        let body = entry.value.clone().filter(|_| entry.lattice == 0)?;
+        Some(Registration { body, timestamp_ns: entry.timestamp_ns })
+    };
+    let entries: Vec<_> = entries_of(response).collect();
+    entries.chunks(PREFIXES.len()).map(|keys| keys.iter().find_map(registration)).collect()
+}
+
+pub(crate) fn unknown_function(name: &str) -> String {
+    format!("the function {:?} is not registered", abbreviated(name))
 }
 
 impl Scheduler {
@@ -97,7 +91,8 @@ impl Scheduler {
             let why = format!("a function cannot have the name {:?}", function.name);
             return self.refuse(request, CloudburstError::Execution, why);
         }
-        let written = change(function_key(&function.name), function.body.clone(), None);
+        let [key, _] = function_keys(&function.name);
+        let written = vec![change(key, function.body.clone(), None)];
         self.errands.submit(Errand::put(written, Purpose::StoreFunction(request, function)));
     }
 
@@ -109,9 +104,11 @@ impl Scheduler {
         stored: Result<TransactResponse, Failure>,
     ) {
         let Ok(response) = &stored else { return self.end_registration(request, stored) };
-        self.registry.keep(self.now, &function.name, function.body, response.timestamp_ns);
-        let members = vec![function_key(&function.name).into()];
-        let merge = Merge { key: function_key(INDEX), members, ..Merge::default() };
+        let found = Registration { body: function.body, timestamp_ns: response.timestamp_ns };
+        self.registry.keep(self.now, &function.name, found);
+        let [member, _] = function_keys(&function.name);
+        let [key, _] = function_keys(INDEX);
+        let merge = Merge { key, members: vec![member.into()], ..Merge::default() };
         let purpose = Purpose::IndexFunction(request);
         self.errands.submit(Errand::step(step::Step::Merge(merge), purpose));
     }
@@ -132,7 +129,7 @@ impl Scheduler {
 
     pub(crate) fn list_functions(&mut self, request: RequestId, prefix: String) {
         let purpose = Purpose::ListFunctions(request, prefix);
-        self.errands.submit(Errand::get(vec![function_key(INDEX)], purpose));
+        self.errands.submit(Errand::get(function_keys(INDEX).into(), purpose));
     }
 
     pub(crate) fn end_listing(
@@ -141,72 +138,75 @@ impl Scheduler {
         prefix: &str,
         read: Result<TransactResponse, Failure>,
     ) {
-        let set = first_entry(read).and_then(|entry| SetValue::decode(entry.value?).ok());
-        let keys = set.unwrap_or_default().values;
-        let names = keys.iter().filter_map(|key| str::from_utf8(key).ok()?.strip_prefix(FUNCTIONS));
-        let names = names.filter(|name| name.starts_with(prefix)).map(str::to_owned).collect();
+        let keys: Vec<_> = read.into_iter().flat_map(entries_of).flat_map(members_of).collect();
+        let names = keys.iter().filter_map(|key| {
+            let key = str::from_utf8(key).ok()?;
+            PREFIXES.iter().find_map(|folder| key.strip_prefix(folder))
+        });
+        let names: BTreeSet<_> = names.filter(|name| name.starts_with(prefix)).collect();
+        let names = names.into_iter().map(str::to_owned).collect();
         self.reply(request, Reply::Names(Names { names }));
     }
 
-    pub(crate) fn register_dag(&mut self, request: RequestId, registered: aft_calls::Dag) {
-        let checked = self.registry.check_room(&registered.name).and_then(|()| {
-            Dag::new(&registered).map_err(|why| {
-                let why = format!("the DAG {:?} cannot run: {why}", abbreviated(&registered.name));
-                (CloudburstError::Execution, why)
-            })
-        });
-        match checked {
-            Ok(dag) => {
-                let keys = dag.steps[1..].iter().map(|step| function_key(&step.function)).collect();
-                self.errands.submit(Errand::get(keys, Purpose::LoadDag(request, Box::new(dag))));
-            }
-            Err((error, why)) => self.refuse(request, error, why),
+    pub(crate) fn register_dag(&mut self, request: RequestId, dag: aft_calls::Dag) {
+        let faulty = |why: &str| format!("the DAG {:?} cannot run: {why}", abbreviated(&dag.name));
+        if let Err(why) = Dag::new(&dag) {
+            return self.refuse(request, CloudburstError::Execution, faulty(&why));
         }
+        if dag.functions.iter().any(|function| function.needs_gpu) && self.cluster.lacks_gpu() {
+            return self.refuse(request, CloudburstError::NoResources, faulty(NO_GPU));
+        }
+        let keys =
+            dag.functions.iter().flat_map(|function| function_keys(&function.name)).collect();
+        self.errands.submit(Errand::get(keys, Purpose::LoadDag(request, Box::new(dag))));
     }
 
     /// A DAG keeps the code that its functions have now, so that no call mixes two registrations.
-    pub(crate) fn end_dag_registration(
+    pub(crate) fn store_dag(
         &mut self,
         request: RequestId,
-        mut dag: Dag,
+        dag: aft_calls::Dag,
         read: Result<TransactResponse, Failure>,
     ) {
-        match load(&mut dag, read).and_then(|()| self.registry.check_room(&dag.name)) {
-            Ok(()) => {
-                self.registry.dags.insert(dag.name.clone(), Arc::new(dag));
-                self.acknowledge(request, String::new());
-            }
+        let change = release_of(dag, read).and_then(|message| {
+            let kept = self.directory.keep(id_of(&message), &message);
+            let release = kept.map_err(|why| (CloudburstError::Execution, why))?;
+            let encoded = Some(message.encode_to_vec().into());
+            Ok(Change { request, edit: Edit::Register(release), encoded })
+        });
+        match change {
+            Ok(change) => self.queue_change(change),
             Err((error, why)) => self.refuse(request, error, why),
         }
     }
-
-    pub(crate) fn delete_dag(&mut self, request: RequestId, name: &str) {
-        match self.registry.dags.remove(name) {
-            Some(_) => self.acknowledge(request, String::new()),
-            None => self.refuse_unknown_dag(request, name),
-        }
-    }
-
-    pub(crate) fn refuse_unknown_dag(&mut self, request: RequestId, name: &str) {
-        let why = format!("the DAG {:?} is not registered", abbreviated(name));
-        self.refuse(request, CloudburstError::NoSuchDag, why);
-    }
 }
 
-fn load(
-    dag: &mut Dag,
+fn release_of(
+    dag: aft_calls::Dag,
     read: Result<TransactResponse, Failure>,
-) -> Result<(), (CloudburstError, String)> {
+) -> Result<aft_calls::Release, (CloudburstError, String)> {
     let unreadable = |failure: Failure| {
         (CloudburstError::Execution, format!("the functions cannot be read: {:?}", failure.detail))
     };
-    let mut entries = entries_of(read.map_err(unreadable)?);
-    for step in &mut dag.steps[1..] {
-        let Some(body) = entries.next().as_ref().and_then(body_of) else {
-            let why = format!("the function {:?} is not registered", abbreviated(&step.function));
-            return Err((CloudburstError::FunctionNotFound, why));
-        };
-        step.code = Code::new(body);
+    let mut deployed = DeployedDag::default();
+    for (function, found) in dag.functions.iter().zip(registrations_in(read.map_err(unreadable)?)) {
+        let found = found
+            .ok_or_else(|| (CloudburstError::FunctionNotFound, unknown_function(&function.name)))?;
+        deployed.functions.push(found.body);
+        deployed.registrations.push(found.timestamp_ns);
     }
-    Ok(())
+    if deployed.encoded_len() > RELEASE_BYTES_MAX {
+        let why = format!(
+            "the functions of a DAG may have {RELEASE_BYTES_MAX} bytes together; pass large data by reference"
+        );
+        return Err((CloudburstError::Execution, why));
+    }
+    let shape = dag.encode_to_vec();
+    let parts: Vec<&[u8]> = deployed.functions.iter().map(Bytes::as_ref).chain([&*shape]).collect();
+    Ok(aft_calls::Release {
+        application: dag.name.clone(),
+        digest: digest_of(&parts),
+        dags: vec![DeployedDag { dag: Some(dag), ..deployed }],
+        ..aft_calls::Release::default()
+    })
 }

@@ -10,7 +10,7 @@ use aft_storage::StorageError;
 use fastrand::Rng;
 
 use crate::answering::Answer;
-use crate::call::{CallNumber, CallState};
+use crate::call::{Call, CallNumber, CallState};
 use crate::orders::{Placement, silence};
 use crate::scheduler::{Scheduler, Timer};
 
@@ -52,6 +52,10 @@ pub(crate) struct Retries {
     pub(crate) avoided: Option<u64>,
     /// Parallel branches have updated one key.
     pub(crate) is_sequential: bool,
+    /// A function has sent a message or written outside of the transaction, so it may wait for a parallel one.
+    pub(crate) has_side_effects: bool,
+    /// A batch with this call has failed.
+    pub(crate) runs_alone: bool,
     /// The id of the call has committed, and the attempts only fetch its result.
     pub(crate) has_committed: bool,
     // By step, because the death of one machine can hit many branches. The commit counts for the last step.
@@ -113,14 +117,26 @@ pub(crate) fn backoff(random: &mut Rng, failures: u32) -> Duration {
     longest.min(BACKOFF_MAX).mul_f64(random.f64())
 }
 
+fn log_retry(call: &Call, why: &str) {
+    tracing::info!(
+        event = "call.retried",
+        call = call.id,
+        client_id = ?abbreviated(&call.client_id),
+        "a call is retried after attempt {}: {why:?}",
+        call.retries.attempts
+    );
+}
+
 impl Scheduler {
     /// Ends an attempt that the door has refused. No commit of the call may be in doubt.
     pub(crate) fn fail_attempt(&mut self, number: CallNumber, sidecar: u64, failure: &Failure) {
+        if self.end_if_cancelled(number) {
+            return;
+        }
         let Some(call) = self.calls.get_mut(number) else { return };
+        call.note_setback(&failure.detail, if is_conflict(failure) { &failure.key } else { "" });
         if is_overlap(failure) && !call.retries.is_sequential {
-            call.retries.is_sequential = true;
-            self.stop(number, CallState::Pausing);
-            self.wait_for_turn(number);
+            self.retry_in_sequence(number, &failure.key);
         } else if is_conflict(failure) {
             self.count_conflict(number, &failure.detail);
         } else if is_temporary(failure) {
@@ -132,6 +148,23 @@ impl Scheduler {
         } else {
             self.answer(number, Answer::Error(failure.detail.clone()));
         }
+    }
+
+    /// Runs the functions of a call one after the other, because parallel branches have updated one key.
+    fn retry_in_sequence(&mut self, number: CallNumber, key: &str) {
+        let Some(call) = self.calls.get_mut(number) else { return };
+        // A branch that is not taken would hand its writes on, and functions that wait for each other would wait in vain.
+        if call.dag.has_conditions || call.retries.has_side_effects {
+            let why = format!(
+                "parallel branches update the key {:?}, and a call with conditional functions, messages or puts outside of its \
+                 transaction cannot run them in sequence; connect the two functions",
+                abbreviated(key)
+            );
+            return self.answer(number, Answer::Error(why));
+        }
+        call.retries.is_sequential = true;
+        self.stop(number, CallState::Pausing);
+        self.wait_for_turn(number);
     }
 
     fn count_conflict(&mut self, number: CallNumber, why: &str) {
@@ -162,7 +195,7 @@ impl Scheduler {
     }
 
     /// Retries a call after a failure that no other call has caused.
-    fn back_off(&mut self, number: CallNumber, why: &str) {
+    pub(crate) fn back_off(&mut self, number: CallNumber, why: &str) {
         let Some(failures) = self.count_failure(number, why) else { return };
         self.stop(number, CallState::Pausing);
         self.give_up_keys(number);
@@ -177,7 +210,8 @@ impl Scheduler {
             self.give_up(number, why);
             return None;
         }
-        tracing::info!(event = "call.retried", call = call.id, "a call is retried: {why:?}");
+        call.note_setback(why, "");
+        log_retry(call, why);
         Some(call.retries.failures.count)
     }
 
@@ -199,7 +233,8 @@ impl Scheduler {
         if *crashes >= CRASHES_MAX {
             return self.give_up(placement.call, &why);
         }
-        tracing::info!(event = "call.retried", call = call.id, "a call is retried: {why}");
+        call.note_setback(&why, "");
+        log_retry(call, &why);
         self.make_ready(placement.call, placement.step);
     }
 

@@ -10,11 +10,12 @@ use prost::Message;
 use crate::answering::Answer;
 use crate::attempt::{Attempt, Progress};
 use crate::call::{CallNumber, CallState};
-use crate::cluster::{ExecutorId, Wishes};
-use crate::config::Config;
-use crate::dag::PROLOGUE;
+use crate::cluster::Wishes;
+use crate::dag::{Dag, PROLOGUE};
+use crate::deploying::NO_GPU;
 use crate::orders::{OrderId, Placement, Work};
 use crate::scheduler::{Scheduler, Timer};
+use crate::views::CallError;
 
 /// A retry keeps its keys for this time more than twice its longest attempt.
 const RESERVATION_MARGIN: Duration = Duration::from_secs(1);
@@ -35,12 +36,29 @@ enum Urgency {
     Future,
 }
 
-/// One queue for each of [`Config::places`], and a last one for the functions that run anywhere.
-pub(crate) struct ReadyFunctions(Vec<BTreeSet<Ready>>);
+/// The executors on which a function can run. Each kind has a queue, so that no function waits behind one of another kind.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Kind {
+    /// The index in [`Config::places`](crate::Config::places).
+    place: Option<usize>,
+    needs_gpu: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct ReadyFunctions(Vec<(Kind, BTreeSet<Ready>)>);
 
 impl ReadyFunctions {
-    pub(crate) fn new(config: &Config) -> Self {
-        Self(vec![BTreeSet::new(); config.places.len() + 1])
+    fn insert(&mut self, kind: Kind, ready: Ready) {
+        match self.0.iter_mut().find(|(known, _)| *known == kind) {
+            Some((_, queue)) => _ = queue.insert(ready),
+            None => self.0.push((kind, [ready].into())),
+        }
+    }
+
+    /// The calls whose step with this number has become ready.
+    pub(crate) fn calls_at(&self, step: usize) -> impl Iterator<Item = CallNumber> {
+        let all = self.0.iter().flat_map(|(_, queue)| queue);
+        all.filter(move |ready| ready.step == step).map(|ready| ready.call)
     }
 }
 
@@ -65,10 +83,14 @@ impl Scheduler {
         let Some(call) = self.calls.get_mut(number) else { return };
         let (attempt, step) = Attempt::begin(call, self.now);
         call.retries.attempts += 1;
+        call.note_attempt(self.now);
         let is_retry = call.retries.attempts > 1;
         if is_retry && self.line.has(number) {
             let until = self.now + RESERVATION_MARGIN + 2 * call.retries.longest_attempt;
             self.timers.set(until, Timer::Reservation(number, call.retries.attempts));
+            if self.has_peers && call.retries.has_unknown_rival() {
+                self.announcements.reserve(number);
+            }
         }
         let urgency = match (is_retry, call.is_direct()) {
             (true, _) => Urgency::Begun,
@@ -89,6 +111,7 @@ impl Scheduler {
 
     /// Takes a call's keys out of the line. Its duplicates still wait.
     pub(crate) fn give_up_keys(&mut self, number: CallNumber) {
+        self.announcements.end_reservation(number);
         let kept = self.calls.get(number).and_then(|call| call.id_digest());
         let next = self.line.leave(number, kept);
         self.start_each(next);
@@ -104,34 +127,54 @@ impl Scheduler {
 
     fn queue(&mut self, ready: Ready) {
         let Some(call) = self.calls.get(ready.call) else { return };
-        let function = &call.dag.steps[ready.step].function;
-        let places = &self.config.places;
-        let place = places.iter().position(|place| place.function == *function);
-        self.ready.0[place.unwrap_or(places.len())].insert(ready);
+        let step = &call.dag.steps[ready.step];
+        let place = self.config.places.iter().position(|place| *place.function == *step.function);
+        self.ready.insert(Kind { place, needs_gpu: step.needs_gpu }, ready);
     }
 
     pub(crate) fn dispatch_functions(&mut self) {
-        for place in 0..self.ready.0.len() {
-            while let Some(ready) = self.ready.0[place].pop_first() {
-                // The attempt may have ended meanwhile.
-                let Some(wishes) = self.wishes_of(ready, place) else { continue };
-                let Some(executor) = self.cluster.choose_executor(&wishes) else {
-                    self.ready.0[place].insert(ready);
+        for index in 0..self.ready.0.len() {
+            let kind = self.ready.0[index].0;
+            while let Some(ready) = self.ready.0[index].1.pop_first() {
+                if !self.dispatch(ready, kind) {
+                    self.ready.insert(kind, ready);
                     break;
-                };
-                self.send_run(Placement { call: ready.call, step: ready.step, executor });
+                }
             }
         }
     }
 
+    /// Returns `false` if the function has to wait for an executor.
+    fn dispatch(&mut self, ready: Ready, kind: Kind) -> bool {
+        // The attempt may have ended meanwhile.
+        let Some(wishes) = self.wishes_of(ready, kind) else { return true };
+        if let Some(executor) = self.cluster.choose_executor(&wishes) {
+            let placement = Placement { call: ready.call, step: ready.step, executor };
+            if !self.send_batch(placement) {
+                self.send_run(placement);
+            }
+            return true;
+        }
+        // Such calls must not keep all others in the backlog.
+        let is_in_vain = kind.needs_gpu && self.cluster.lacks_gpu();
+        if is_in_vain {
+            self.back_off(ready.call, NO_GPU);
+        }
+        is_in_vain
+    }
+
     /// `None` if the step is not ready any more.
-    fn wishes_of(&self, ready: Ready, place: usize) -> Option<Wishes<'_>> {
+    fn wishes_of(&self, ready: Ready, kind: Kind) -> Option<Wishes<'_>> {
         let call = self.calls.get(ready.call)?;
         let CallState::Running(attempt) = &call.state else { return None };
-        matches!(attempt.steps[ready.step], Progress::Ready).then(|| Wishes {
-            machine: self.config.places.get(place).map(|place| place.machine.as_str()),
+        matches!(attempt.steps.get(ready.step), Some(Progress::Ready)).then(|| Wishes {
+            needs_gpu: kind.needs_gpu,
+            machine: kind.place.map(|place| self.config.places[place].machine.as_str()),
             avoided: call.retries.avoided,
-            preferred: attempt.last_executor,
+            preferred: self
+                .locality
+                .executor_for(call.given_to(ready.step))
+                .or(attempt.last_executor),
         })
     }
 
@@ -155,9 +198,9 @@ impl Scheduler {
         let mut run = attempt.run_of(call, placement.step);
         run.executor = placement.executor.executor;
         let code = &call.dag.steps[placement.step].code;
-        let is_loaded = self.cluster.executor(placement.executor)?.loaded.contains(&code.id);
-        if placement.step != PROLOGUE && !is_loaded {
-            run.task.as_mut()?.code = Some(code.body.clone());
+        self.cluster.attach_code(placement.executor, code, run.task.as_mut()?);
+        if self.config.prefers_locality {
+            self.locality.note(call.given_to(placement.step), placement.executor);
         }
         // A token takes what the call must see to the later functions.
         if run.tokens.is_empty() {
@@ -169,6 +212,7 @@ impl Scheduler {
     }
 
     pub(crate) fn end_run(&mut self, order: OrderId, placement: Placement, done: Done) {
+        self.note_run(placement, &done);
         let Placement { call: number, step, executor } = placement;
         let Some(call) = self.calls.get_mut(number) else { return };
         let dag = call.dag.clone();
@@ -177,7 +221,13 @@ impl Scheduler {
         let function = &dag.steps[step].function;
         match done.ending {
             Some(Ending::Finished(finished)) => self.finish_step(order, placement, finished),
-            Some(Ending::Raised(raised)) => self.confirm_error(number, function, raised),
+            Some(Ending::Raised(raised)) => {
+                self.reject(placement, Some(CallError::raised_in(function, raised)))
+            }
+            Some(Ending::Invalid(_)) => {
+                self.note_loaded(placement);
+                self.reject(placement, None);
+            }
             Some(Ending::Stopped(response)) => {
                 self.session.add(self.now, &response.token);
                 self.note_replay(number, &response);
@@ -189,49 +239,93 @@ impl Scheduler {
             Some(Ending::Missing(keys)) => self.wait_for_keys(number, keys),
             Some(Ending::Crashed(_)) => self.count_crash(placement, function),
             Some(Ending::LacksCode(_)) => {
-                if let Some(executor) = self.cluster.executor(executor) {
-                    executor.loaded.remove(&dag.steps[step].code.id);
-                }
+                self.cluster.note_lacking(executor, &dag.steps[step].code);
                 self.make_ready(number, step);
             }
-            Some(Ending::Declined(_)) | None => {
-                self.pass_over(executor);
+            Some(Ending::Declined(_) | Ending::Batch(_) | Ending::NeedsStore(_)) | None => {
+                self.cluster.pass_over(executor);
                 self.make_ready(number, step);
             }
-        }
-    }
-
-    /// Sends an executor nothing until the next status of its sidecar.
-    fn pass_over(&mut self, executor: ExecutorId) {
-        if let Some(executor) = self.cluster.executor(executor) {
-            executor.is_busy = true;
         }
     }
 
     fn finish_step(&mut self, order: OrderId, placement: Placement, finished: Finished) {
+        let Some(call) = self.calls.get(placement.call) else { return };
+        let is_last = placement.step == call.dag.last;
+        if self.end_if_cancelled(placement.call) {
+            return self.release(order);
+        }
+        if is_last {
+            self.note_loaded(placement);
+            self.commit(placement.call, order, finished);
+        } else {
+            self.pass_on(placement, finished);
+        }
+    }
+
+    fn note_loaded(&mut self, placement: Placement) {
+        if let Some(call) = self.calls.get(placement.call) {
+            self.cluster.note_loaded(placement.executor, &call.dag.steps[placement.step].code);
+        }
+    }
+
+    /// Hands the results and the token of a step to its successors.
+    pub(crate) fn pass_on(&mut self, placement: Placement, finished: Finished) {
+        self.note_loaded(placement);
         let Placement { call: number, step, executor } = placement;
         let Some(call) = self.calls.get_mut(number) else { return };
         let dag = call.dag.clone();
-        if let Some(executor) = self.cluster.executor(executor) {
-            executor.note_loaded(&dag.steps[step].code.id);
-        }
-        if step == dag.last {
-            return self.commit(number, order, finished);
-        }
         if let Some(once) = call.once.as_mut().filter(|_| step == PROLOGUE) {
             once.fingerprint = finished.fingerprint;
         }
         let plan = dag.plan(call.retries.is_sequential);
         let Some(attempt) = call.attempt() else { return };
         attempt.last_executor = Some(executor);
-        for later in attempt.finish((&dag, plan), step, finished.results, finished.token) {
-            self.make_ready(number, later);
+        attempt.has_merged_output |= finished.has_merged_output;
+        let ready = attempt.finish((&dag, plan), step, finished.results, finished.token);
+        self.go_on(number, &dag, ready);
+    }
+
+    /// Ends the branch of a run with an invalid result, or with this error. Only conditional functions can go on without it.
+    fn reject(&mut self, placement: Placement, error: Option<Box<CallError>>) {
+        let Some(call) = self.calls.get_mut(placement.call) else { return };
+        let dag = call.dag.clone();
+        let is_branch = dag.has_conditions && !dag.steps[placement.step].function.is_empty();
+        let Some(attempt) = call.attempt() else { return };
+        match error {
+            Some(error) if !is_branch => self.confirm_error(placement.call, error),
+            error => {
+                let ready = attempt.reject((&dag, dag.plan(false)), placement.step, error);
+                self.go_on(placement.call, &dag, ready);
+            }
+        }
+    }
+
+    /// Lets the steps that have become ready run, unless the call can no longer succeed.
+    fn go_on(&mut self, number: CallNumber, dag: &Dag, ready: Vec<usize>) {
+        let Some(attempt) = self.calls.get_mut(number).and_then(|call| call.attempt()) else {
+            return;
+        };
+        let hopeless = || CallError {
+            text: "no branch has a valid result".to_owned(),
+            ..CallError::default()
+        };
+        match attempt.error(dag).cloned().or_else(|| attempt.is_hopeless(dag).then(hopeless)) {
+            Some(error) => self.confirm_error(number, Box::new(error)),
+            None => ready.into_iter().for_each(|step| self.make_ready(number, step)),
         }
     }
 
     /// Ends what a call is doing, and gives it another state. Returns the old one.
     pub(crate) fn stop(&mut self, number: CallNumber, state: CallState) -> Option<CallState> {
+        let goes_on = state.is_active();
         let old = self.calls.set_state(number, state)?;
+        if old.is_active() && !goes_on {
+            self.announcements.end_reservation(number);
+            if let Some(attempt) = self.calls.get_mut(number)?.attempts.last_mut() {
+                attempt.ended_at = Some(self.now);
+            }
+        }
         match &old {
             CallState::Running(attempt) => {
                 attempt.orders().for_each(|order| self.withdraw(order));

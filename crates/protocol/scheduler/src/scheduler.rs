@@ -6,23 +6,30 @@ use std::time::Duration;
 use aft_api::v1::{Entry, Merge};
 use aft_calls::{
     CloudburstError, Dag, DagCall, DirectResponse, Function, FunctionCall, GenericResponse, Names,
-    ToScheduler, ToSidecar, to_scheduler,
+    Release, Rollback, ToScheduler, ToSidecar, to_scheduler,
 };
+use aft_core::Set;
 use aft_core::timers::Timers;
 use bytes::Bytes;
 use fastrand::Rng;
 
 use crate::backlog::{Backlog, End};
 use crate::call::{CallNumber, Calls};
+use crate::changes::{Change, Changes, Edit};
 use crate::cluster::Cluster;
 use crate::config::Config;
+use crate::deploying::Trials;
+use crate::directory::Directory;
 use crate::errands::{Errand, Errands};
 use crate::line::Line;
+use crate::locality::Locality;
+use crate::needs::Announcements;
 use crate::orders::Orders;
 use crate::references::References;
 use crate::registry::Registry;
 use crate::running::ReadyFunctions;
 use crate::session::Session;
+use crate::views::Story;
 
 /// How often the scheduler looks for lost work and silent sidecars.
 const CHECK_EACH: Duration = Duration::from_millis(250);
@@ -45,7 +52,7 @@ pub enum Request {
     Register(Function),
     /// Registers a DAG of stored functions.
     RegisterDag(Dag),
-    /// Forgets the DAG with this name. Its calls finish.
+    /// Removes the DAG with this name. Its calls finish.
     DeleteDag(String),
     /// Calls a single function.
     CallFunction(FunctionCall),
@@ -64,6 +71,10 @@ pub enum Request {
     },
     /// Adds members to a set.
     Merge(Merge),
+    /// Makes a release the current version of its application. The reply is [`Reply::Deployed`], as for a rollback.
+    Deploy(Release),
+    /// Makes an earlier version the current one.
+    Rollback(Rollback),
 }
 
 /// The reply to a [`Request`].
@@ -77,6 +88,15 @@ pub enum Reply {
     Entry(Option<Entry>),
     /// The error says why the store has refused the write.
     Written(Result<(), String>),
+    /// The number of the current version, or why nothing has changed.
+    Deployed(Result<u32, String>),
+}
+
+impl Reply {
+    /// Says that a request has succeeded. Only a call has an id.
+    pub(crate) fn success(call_id: String) -> Self {
+        Self::Generic(GenericResponse { success: true, response_id: call_id, error: 0 })
+    }
 }
 
 /// An order of the scheduler to its driver.
@@ -105,6 +125,8 @@ pub enum Output {
         /// The message.
         message: ToSidecar,
     },
+    /// A call has ended, or the DAG before its continuation.
+    Ended(Box<Story>),
 }
 
 pub(crate) enum Timer {
@@ -118,6 +140,8 @@ pub(crate) enum Timer {
     Waiter(CallNumber, RequestId),
     /// The backoff of an errand is over.
     Errand(Box<Errand>),
+    /// A reply has been held back for long enough.
+    Reply(RequestId, Box<Reply>),
 }
 
 /// See the [crate's page](crate).
@@ -126,6 +150,15 @@ pub struct Scheduler {
     pub(crate) now: Duration,
     pub(crate) random: Rng,
     pub(crate) registry: Registry,
+    pub(crate) directory: Directory,
+    pub(crate) trials: Trials,
+    pub(crate) changes: Changes,
+    pub(crate) announcements: Announcements,
+    pub(crate) locality: Locality,
+    /// The code of the batching functions that have needed the store.
+    pub(crate) unbatched: Set<Bytes>,
+    /// Whether executors have ever named a further scheduler.
+    pub(crate) has_peers: bool,
     pub(crate) calls: Calls,
     pub(crate) backlog: Backlog,
     pub(crate) line: Line,
@@ -135,7 +168,7 @@ pub struct Scheduler {
     pub(crate) orders: Orders,
     pub(crate) errands: Errands,
     pub(crate) session: Session,
-    /// The number of gets that wait for a future.
+    /// The number of gets that wait for a future, and of replies that are held back.
     pub(crate) waiters: usize,
     pub(crate) timers: Timers<Timer>,
     pub(crate) outputs: VecDeque<Output>,
@@ -146,18 +179,30 @@ impl Scheduler {
     /// Creates a scheduler. `seed` must differ between any two processes, because the keys of futures are made from it.
     pub fn new(config: Config, now: Duration, seed: u64) -> Self {
         let mut random = Rng::with_seed(seed);
+        let mut session = Session::new(now);
+        // A client that reads Anna can have a result before the scheduler has the token of its commit.
+        if config.publishes {
+            session.share();
+        }
         Self {
             now,
             registry: Registry::default(),
+            directory: Directory::default(),
+            trials: Trials::default(),
+            changes: Changes::default(),
+            announcements: Announcements::new(random.u64(1..1 << 62)),
+            locality: Locality::default(),
+            unbatched: Set::default(),
+            has_peers: false,
             calls: Calls::default(),
             backlog: Backlog::default(),
             line: Line::default(),
             references: References::default(),
-            ready: ReadyFunctions::new(&config),
+            ready: ReadyFunctions::default(),
             cluster: Cluster::new(now),
             orders: Orders::new(random.u64(..1 << 62)),
             errands: Errands::default(),
-            session: Session::new(now),
+            session,
             waiters: 0,
             timers: Timers::default(),
             outputs: VecDeque::new(),
@@ -176,12 +221,20 @@ impl Scheduler {
 
     /// Whether there is room for a further request of another kind.
     pub fn takes_requests(&self) -> bool {
-        self.errands.len() + self.waiters < WAITING_MAX && self.errands.bytes() < WAITING_BYTES_MAX
+        let bytes = self.errands.bytes() + self.directory.parked_bytes() + self.changes.bytes();
+        self.waiting() < WAITING_MAX && bytes < WAITING_BYTES_MAX
+    }
+
+    /// The number of requests that wait, but for accepted calls.
+    pub(crate) fn waiting(&self) -> usize {
+        let for_dags = self.directory.parked() + self.trials.len() + self.changes.len();
+        // Those that wait for a read of the catalog are counted as parked.
+        self.errands.len() - usize::from(self.directory.is_reading()) + self.waiters + for_dags
     }
 
     /// Whether the scheduler keeps nothing of any call or request.
     pub fn is_idle(&self) -> bool {
-        self.calls.len() + self.errands.len() + self.waiters == 0
+        self.calls.len() + self.waiting() == 0
             && self.orders.is_empty()
             && self.line.is_empty()
             && self.references.is_empty()
@@ -193,13 +246,17 @@ impl Scheduler {
         match request {
             Request::Register(function) => self.register(id, function),
             Request::RegisterDag(dag) => self.register_dag(id, dag),
-            Request::DeleteDag(name) => self.delete_dag(id, &name),
+            Request::DeleteDag(name) => {
+                self.queue_change(Change { request: id, edit: Edit::Delete(name), encoded: None })
+            }
             Request::CallFunction(call) => self.call_function(id, call),
             Request::CallDag(call) => self.call_dag(id, call),
             Request::List(prefix) => self.list_functions(id, prefix),
             Request::Get(key) => self.get_object(id, key),
             Request::Put { key, value } => self.put_object(id, key, value),
             Request::Merge(merge) => self.merge_object(id, merge),
+            Request::Deploy(release) => self.deploy(id, &release),
+            Request::Rollback(rollback) => self.roll_back(id, rollback),
         }
         self.advance();
     }
@@ -215,6 +272,8 @@ impl Scheduler {
             Some(to_scheduler::Message::Response(response)) => {
                 self.take_response(sidecar, order, response)
             }
+            Some(to_scheduler::Message::Mail(mail)) => self.forward_mail(mail),
+            Some(to_scheduler::Message::Committed(token)) => self.session.add(now, &token),
             None => {}
         }
         self.advance();
@@ -230,6 +289,10 @@ impl Scheduler {
                 Timer::Reservation(call, attempt) => self.end_reservation(call, attempt),
                 Timer::Waiter(call, request) => self.end_wait(call, request),
                 Timer::Errand(errand) => self.errands.push(*errand),
+                Timer::Reply(request, reply) => {
+                    self.waiters -= 1;
+                    self.reply(request, *reply);
+                }
             }
         }
         if now >= self.check_at {
@@ -239,6 +302,8 @@ impl Scheduler {
             self.references.forget_progress_before(now.saturating_sub(self.config.deadline));
             self.check_orders();
             self.check_errands();
+            self.check_trials();
+            self.check_directory();
             self.warn_without_executors();
             self.check_for_executors();
         }
@@ -256,8 +321,11 @@ impl Scheduler {
     }
 
     /// Hands out the work for which the last input has made room.
-    fn advance(&mut self) {
+    pub(crate) fn advance(&mut self) {
         self.admit_calls();
+        self.announce_needs();
+        // A deployment goes first, since calls may keep all executors occupied.
+        self.dispatch_loads();
         self.dispatch_functions();
         self.dispatch_errands();
     }
@@ -266,10 +334,13 @@ impl Scheduler {
         self.outputs.push_back(Output::Reply { to, reply });
     }
 
-    /// Says that a request has succeeded. Only a call has an id.
     pub(crate) fn acknowledge(&mut self, to: RequestId, call_id: String) {
-        let response = GenericResponse { success: true, response_id: call_id, error: 0 };
-        self.reply(to, Reply::Generic(response));
+        self.reply(to, Reply::success(call_id));
+    }
+
+    /// A time of the driver's clock in milliseconds since the Unix epoch.
+    pub(crate) fn unix_ms(&self, time: Duration) -> u64 {
+        u64::try_from((self.config.epoch + time).as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Says that a request has had no effect. Cloudburst's client shows little but the number, so the log has the words.

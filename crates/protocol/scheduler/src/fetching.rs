@@ -1,0 +1,81 @@
+//! Reads a release from the store, also in the form that 0.9.0 gave a version.
+
+use aft_api::v1::{Failure, TransactResponse};
+use aft_calls::DeployedDag;
+use prost::Message;
+
+use crate::errands::{Errand, Purpose, entries_of};
+use crate::registry::{function_keys, registrations_in};
+use crate::release::{dag_in_manifest, has_manifest, key_of, name_in_version};
+use crate::scheduler::{RequestId, Scheduler};
+
+const LOST: &str = "the store lacks its code; deploy or register it again";
+
+pub(crate) struct Fetch {
+    id: String,
+    /// `None` if the release is current.
+    rollback: Option<RequestId>,
+    /// Of a version of 0.9.0, once its manifest has been read.
+    dag: Option<aft_calls::Dag>,
+}
+
+impl Scheduler {
+    pub(crate) fn fetch_release(&mut self, id: String, rollback: Option<RequestId>) {
+        self.fetch(vec![key_of(&id)], Fetch { id, rollback, dag: None });
+    }
+
+    fn fetch(&mut self, keys: Vec<String>, fetch: Fetch) {
+        let errand = Errand::get(keys, Purpose::FetchRelease(Box::new(fetch)));
+        self.errands.submit(errand.until(Some(self.now + self.config.deadline)));
+    }
+
+    pub(crate) fn continue_fetch(
+        &mut self,
+        mut fetch: Fetch,
+        read: Result<TransactResponse, Failure>,
+    ) {
+        let response = match read {
+            Ok(response) => response,
+            Err(failure) => {
+                let why = format!("its code cannot be read from the store: {}", failure.detail);
+                return self.end_fetch(fetch, Err(why));
+            }
+        };
+        let message = match fetch.dag.take() {
+            Some(dag) => release_of_version(dag, response),
+            None => {
+                let stored = entries_of(response).next().and_then(|entry| entry.value);
+                let manifest = stored.as_deref().filter(|_| has_manifest(&fetch.id));
+                if let Some(dag) = manifest.and_then(dag_in_manifest) {
+                    return self.fetch_functions(fetch, dag);
+                }
+                stored.and_then(|stored| aft_calls::Release::decode(stored).ok())
+            }
+        };
+        self.end_fetch(fetch, message.ok_or_else(|| LOST.to_owned()));
+    }
+
+    fn fetch_functions(&mut self, fetch: Fetch, dag: aft_calls::Dag) {
+        let names = dag.functions.iter().map(|function| name_in_version(&function.name, &fetch.id));
+        let keys = names.flat_map(|name| function_keys(&name)).collect();
+        self.fetch(keys, Fetch { dag: Some(dag), ..fetch });
+    }
+
+    fn end_fetch(&mut self, fetch: Fetch, message: Result<aft_calls::Release, String>) {
+        let release = message.and_then(|message| self.directory.keep(fetch.id.clone(), &message));
+        match fetch.rollback {
+            Some(request) => self.roll_back_to(request, release),
+            None => self.end_current_fetch(fetch.id, release),
+        }
+    }
+}
+
+fn release_of_version(dag: aft_calls::Dag, read: TransactResponse) -> Option<aft_calls::Release> {
+    let bodies = registrations_in(read).into_iter().map(|found| Some(found?.body));
+    let functions = bodies.collect::<Option<_>>()?;
+    Some(aft_calls::Release {
+        application: dag.name.clone(),
+        dags: vec![DeployedDag { dag: Some(dag), functions, ..DeployedDag::default() }],
+        ..aft_calls::Release::default()
+    })
+}
