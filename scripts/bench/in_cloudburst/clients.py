@@ -1,6 +1,6 @@
 """The clients of `scripts/benchmark cloudburst`, and the function that they call.
 
-    clients.py SCHEDULER OWN_ADDRESS CLIENTS [--adapter]
+    clients.py SCHEDULER OWN_ADDRESS CLIENTS
 
 Each line of the input is an order in JSON, and each line of the output is its report.
 """
@@ -18,6 +18,8 @@ from typing import Any, Callable, Dict, List, Tuple
 
 KEYS = [f"key{number}" for number in range(1000)]
 COUNTER = "counter"
+DAG = "pair"
+FUNCTIONS = "first", "second"
 WAIT_MAX_S = 30
 _VALUE_BYTES = 4096
 _PIN_PORT = 4000
@@ -92,16 +94,13 @@ class Client:
     def __init__(self, connection: Any) -> None:
         self._connection = connection
 
-    def deploy(self) -> None:
+    def register(self) -> None:
         """Register the DAG."""
-        for name in ("first", "second"):
+        for name in FUNCTIONS:
             self._connection.register(run_steps, name)
-        is_taken, error = self._connection.register_dag(
-            "pair", ["first", "second"], [("first", "second")]
-        )
+        is_taken, error = self._connection.register_dag(DAG, list(FUNCTIONS), [FUNCTIONS])
         if not is_taken:
             raise RuntimeError(f"the scheduler has refused the DAG with the error {error}")
-        self._connection.put_object(COUNTER, 0)
 
     def pin(self, function: str, ip: str, thread: int) -> None:
         """Send a pin to an executor. Its status then tells the scheduler."""
@@ -113,6 +112,7 @@ class Client:
 
     def fill(self) -> None:
         """Write each key and read it on both nodes, so that no row pays for the first use of a key."""
+        self._connection.put_object(COUNTER, 0)
         # aft would store the values of a large commit in another way than those of the measured calls.
         for start in range(0, len(KEYS), 4):
             self._call(([], [f"put:{key}" for key in KEYS[start : start + 4]]), "fill", direct=True)
@@ -139,7 +139,7 @@ class Client:
     def _call(self, plan: Plan, stamp: str, direct: bool) -> Tuple[float, List[str]]:
         arguments = {"first": [stamp, " ".join(plan[0])], "second": [stamp, " ".join(plan[1])]}
         began = time.perf_counter()
-        result = self._connection.call_dag("pair", arguments, direct)
+        result = self._connection.call_dag(DAG, arguments, direct)
         if not direct:
             result = result.get()
         duration = time.perf_counter() - began
@@ -157,7 +157,7 @@ class Client:
                 for key in _keys(plan, "put")
             )
 
-        _wait_until(is_stored, f"Anna does not have what a call has put into {_keys(plan, 'put')}")
+        _wait_until(is_stored, f"the store does not have what a call has put into {_keys(plan, 'put')}")
 
 
 def _wait_until(is_done: Callable[[], bool], failure: str) -> None:
@@ -188,8 +188,6 @@ def _serve(connect: Callable[..., Any], addresses: List[str], number: int, order
 
 def main(arguments: List[str]) -> None:
     """Start a process for each client. An order names a method, and its arguments for each client."""
-    if "--adapter" in arguments:
-        import_module("aft_cloudburst")
     connect = import_module("cloudburst.client.client").CloudburstConnection
     fork = multiprocessing.get_context("fork")
     pipes = []

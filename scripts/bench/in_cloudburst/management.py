@@ -3,7 +3,7 @@
 from importlib import import_module
 
 _SCHEDULER_LIST_PORT = 7004
-_REPORT_PORTS = 7003, 7006
+_REPORT_PORTS = 7003, 7005, 7006
 
 
 def main() -> None:

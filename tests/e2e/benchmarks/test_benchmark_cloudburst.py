@@ -1,6 +1,6 @@
 """`scripts/benchmark cloudburst` names what is missing, refuses wrong results, and writes the manual.
 
-The stand-ins have no cache and cannot run without the adapter, so no test runs the clusters.
+The clusters need the real Cloudburst and the real Anna, so no test runs them.
 """
 
 from __future__ import annotations
@@ -66,14 +66,18 @@ def test_each_wrong_setting_is_named_with_its_cause(tmp_path):
     assert f"{tmp_path}/aft is not a program" in said
 
 
-def test_a_transport_is_refused_without_a_setup_that_has_it():
-    assert "--transport needs --only with scheduler-anna" in refusal("--transport=zeromq")
-    assert "--transport needs" not in refusal("--transport=zeromq", "--only=scheduler-redis")
+def variants_of(bench, *arguments):
+    return list(bench.command._variants("aft", bench.command._parser().parse_args(arguments)))
 
 
-def test_a_whole_run_has_only_the_setups_of_the_manual(bench):
-    variants = bench.command._variants("aft", bench.command._parser().parse_args([]))
-    assert [variant.setup for variant in variants] == ["alone", "aft", "isolation", "redis", "postgres"]
+def test_a_whole_run_has_each_store_once(bench):
+    assert [*map(str, variants_of(bench))] == ["alone", "anna", "redis", "postgres", "coordination-free"]
+
+
+def test_only_aft_gets_a_deployed_variant(bench):
+    variants = variants_of(bench, "--only=alone", "--only=redis", "--deployed")
+    deployed = {str(variant): variant.is_deployed for variant in variants}
+    assert deployed == {"alone": False, "redis": False, "redis (deployed)": True}
 
 
 class RecordedMachines:
@@ -106,14 +110,17 @@ class RecordedMachines:
 def test_only_the_clients_of_aft_scheduler_have_cloudburst(bench, tmp_path, is_spread, places):
     machines = RecordedMachines(tmp_path)
     prepared = bench.prepared.Prepared("checkout", "python", "kvs", "route", "cache")
-    variant = bench.cluster.Variant("scheduler-redis", "true", "adapter", transport="zeromq")
+    variant = bench.cluster.Variant("redis", "true", "adapter", transport="zeromq")
     bench.scheduler_cluster.SchedulerCluster(machines, prepared, variant, 0, is_spread)
 
-    paths = {name: one["PYTHONPATH"] for name, one in machines.variables.items() if one}
-    assert paths == {"executor0": "adapter", "executor1": "adapter", "clients": "checkout"}
-    assert "--adapter" not in machines.commands["clients"]
+    paths = {name: own["PYTHONPATH"] for name, own in machines.variables.items() if own}
+    assert [paths[name] for name in ("executor0", "executor1", "clients")] == [
+        "adapter",
+        "adapter",
+        "checkout",
+    ]
     assert "--transport=zeromq" in machines.commands["executor0"]
-    assert "--default-isolation=update-atomic" in machines.commands["sidecar1"]
+    assert not any("isolation" in word for word in machines.commands["sidecar1"])
     assert [word for word in machines.commands["scheduler"] if "--place" in word] == places
 
 
@@ -122,12 +129,15 @@ class Cloudburst:
 
     def __init__(self, clients):
         self.run_steps = clients.run_steps
-        self.values = {key: clients.value_of(key, "first") for key in clients.KEYS} | {"counter": 0}
+        self.values = {key: clients.value_of(key, "first") for key in clients.KEYS}
 
     def get(self, keys):
         return {key: self.values[key] for key in keys} if isinstance(keys, list) else self.values[keys]
 
     def put(self, key, value):
+        self.values[key] = value
+
+    def put_object(self, key, value):
         self.values[key] = value
 
     def get_object(self, key):
@@ -152,7 +162,7 @@ def test_the_calls_of_each_row_pass_their_checks(bench):
     [
         ("call_dag", None, "a call has failed: None"),
         ("get", None, "a call that reads .* has returned"),
-        ("put", True, "Anna does not have what a call has put"),
+        ("put", True, "the store does not have what a call has put"),
     ],
 )
 def test_a_lost_response_read_or_write_fails_the_turn(bench, monkeypatch, method, result, failure):
@@ -183,21 +193,21 @@ def test_a_run_changes_only_the_marked_parts_of_the_manual(bench, tmp_path):
     (tmp_path / "docs").mkdir()
     for page in pages:
         shutil.copy(ROOT / page, tmp_path / page)
-    times = {"alone": 4, "aft": 5, "isolation": 8, "redis": 2, "postgres": 10}
+    times = {"alone": 4, "anna": 5, "redis": 2, "postgres": 10, "coordination-free": 8}
     results = results_of(bench, *((setup, "", ms) for setup, ms in times.items()))
     bench.report.write(tmp_path, dict.fromkeys(bench.rows.ROWS, results), "Machine: none.")
 
     [headlines], [table] = (MARKED.findall((tmp_path / page).read_text()) for page in pages)
-    assert "takes 4 ms on Cloudburst alone, and 5 ms with `aft`" in headlines
-    assert "8 ms on Anna, 2 ms on Redis and 10 ms on PostgreSQL" in headlines
-    assert "with a direct response | 4 ms | 5 ms | 1.25 | 8 ms | 2.00 | 2 ms | 0.50 | 10 ms |" in table
-    assert "of eight clients | 250/s | 200/s | 0.80 | 125/s | 0.50 |" in table
+    assert "takes 4 ms on Cloudburst alone. With `aft`, that is 5 ms on Anna, 2 ms on Redis" in headlines
+    assert "10 ms on PostgreSQL, and 8 ms on Anna without coordination" in headlines
+    assert "with a direct response | 4 ms | 5 ms | 1.25 | 2 ms | 0.50 | 10 ms | 2.50 | 8 ms |" in table
+    assert "of eight clients | 250/s | 200/s | 0.80 | 500/s | 2.00 |" in table
     assert table.count("\n|") == 2 + len(bench.rows.ROWS)
     for page in pages:
         assert MARKED.sub("", (tmp_path / page).read_text()) == MARKED.sub("", (ROOT / page).read_text())
 
 
 def test_a_compared_variant_is_shown_with_its_change(bench):
-    results = results_of(bench, ("alone", "", 4), ("aft", "", 5), ("aft", "old", 6))
+    results = results_of(bench, ("alone", "", 4), ("anna", "", 5), ("anna", "old", 6))
     *_, line = bench.report.lines("direct", results, with_processes=False)
-    assert " ".join(line.split()) == "aft (old) 6 ms ratio 1.50 +20.0% to aft"
+    assert " ".join(line.split()) == "anna (old) 6 ms ratio 1.50 +20.0% to anna"

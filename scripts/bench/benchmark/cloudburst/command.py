@@ -15,7 +15,8 @@ from pathlib import Path
 
 from benchmark import marks
 from benchmark.cloudburst import report, stores
-from benchmark.cloudburst.cluster import ALONE, SETUPS, WITH_SCHEDULER, Cluster, Variant
+from benchmark.cloudburst.alone_cluster import AloneCluster
+from benchmark.cloudburst.cluster import ALONE, SETUPS, Cluster, Variant
 from benchmark.cloudburst.machines import Machines
 from benchmark.cloudburst.prepared import SETTINGS, Prepared, faults_of_machine, option_of
 from benchmark.cloudburst.rows import ROWS, measure
@@ -42,8 +43,16 @@ def main(program: str, arguments: list[str]) -> int:
         print(f"Failed: {error}\nThe logs are in {place}", file=sys.stderr)
         return 1
     shutil.rmtree(place)
-    is_whole = not (options.rows or options.only or options.compare or options.adapter)
-    if is_whole and options.effort >= 1:
+    choices = (
+        options.rows,
+        options.only,
+        options.compare,
+        options.adapter,
+        options.deployed,
+        options.transport,
+        options.isolation,
+    )
+    if not any(choices) and options.effort >= 1:
         machine = f"{marks.machine(program)}, {prepared.versions()}."
         report.write(options.root, results, machine)
         print(f"Written: {marks.PAGE}, README.md")
@@ -62,10 +71,10 @@ def _measure(
                 layout = "spread" if is_spread else "far" if delay_s else "near"
                 folder = place / f"{layout}{number}-{variant.setup}"
                 machines = stack.enter_context(Machines(folder))
-                if variant.setup in WITH_SCHEDULER:
-                    clusters.append(SchedulerCluster(machines, prepared, variant, delay_s, is_spread))
+                if variant.setup == ALONE:
+                    clusters.append(AloneCluster(machines, prepared, variant, delay_s))
                 else:
-                    clusters.append(Cluster(machines, prepared, variant, delay_s))
+                    clusters.append(SchedulerCluster(machines, prepared, variant, delay_s, is_spread))
             with ThreadPoolExecutor() as threads:
                 list(threads.map(lambda cluster: cluster.deploy(), clusters))
                 # A process ends with the thread that has started it.
@@ -81,10 +90,15 @@ def _measure(
 
 def _variants(program: str, options: argparse.Namespace) -> Iterator[Variant]:
     adapter = options.adapter or str(ROOT / "python")
+    transport = options.transport or TRANSPORTS[0]
     for setup in dict.fromkeys(options.only or SETUPS):
-        plain = Variant(setup, program, adapter, transport=options.transport or TRANSPORTS[0])
+        plain = Variant(setup, program, adapter, transport=transport, isolation=options.isolation or "")
         yield plain
-        for label, paths in dict(options.compare if setup != ALONE else ()).items():
+        if setup == ALONE:
+            continue
+        if options.deployed:
+            yield dataclasses.replace(plain, label="deployed", is_deployed=True)
+        for label, paths in dict(options.compare).items():
             parts = {"adapter" if os.path.isdir(path) else "program": path for path in paths}
             yield dataclasses.replace(plain, label=label, **parts)
 
@@ -93,11 +107,9 @@ def _faults(prepared: Prepared, variants: list[Variant], options: argparse.Names
     for name in options.rows:
         if name not in ROWS:
             yield f"there is no row {name}: choose from {', '.join(ROWS)}"
-    if options.transport and not any(variant.setup in WITH_SCHEDULER for variant in variants):
-        yield f"--transport needs --only with {' or '.join(WITH_SCHEDULER)}"
     with tempfile.TemporaryDirectory() as place:
         yield from prepared.faults(place)
-    for setup in dict.fromkeys(variant.store for variant in variants):
+    for setup in dict.fromkeys(variant.setup for variant in variants):
         yield from stores.faults(setup)
     for adapter in sorted({variant.adapter for variant in variants}):
         if not Path(adapter, "aft_cloudburst").is_dir():
@@ -142,11 +154,12 @@ def _parser() -> argparse.ArgumentParser:
         default=[],
         help="also measure another aft binary, another adapter's folder, or both; may be repeated",
     )
+    add("--deployed", action="store_true", help="also measure the DAG as a deployment from a module")
+    add("--only", action="append", choices=SETUPS, help="run only this setup; may be repeated")
     add(
-        "--only",
-        action="append",
-        choices=[*SETUPS, *WITH_SCHEDULER],
-        help=f"run only this setup; may be repeated. {' and '.join(WITH_SCHEDULER)} run only if named",
+        "--isolation",
+        choices=["serializable", "update-atomic"],
+        help="the level of the calls on the stores that have levels (default: that of the sidecars)",
     )
     add(
         "--transport",

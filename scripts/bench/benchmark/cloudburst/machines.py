@@ -77,6 +77,12 @@ class Machines(contextlib.ExitStack):
             )
         return self._processes[name]
 
+    def run(self, machine: Machine, name: str, command: list[str], variables: dict[str, str]) -> None:
+        """Run a process to its end, and raise an error if it fails."""
+        if self.start(machine, name, command, variables).wait():
+            self.check()
+        del self._processes[name]
+
     def output(self, name: str) -> str:
         """What a process has printed."""
         return (self.place / name / "output").read_text(errors="replace")
@@ -90,7 +96,7 @@ class Machines(contextlib.ExitStack):
 
     def processor_s(self) -> dict[str, float]:
         """The processor time of each process so far, with that of its process group."""
-        return {name: _processor_s(one.pid) for name, one in self._processes.items()}
+        return {name: _processor_s(process.pid) for name, process in self._processes.items()}
 
     def _namespace(self) -> int:
         """Start a process that keeps a new namespace alive, and return its id."""
@@ -119,7 +125,7 @@ def _ip(enter: tuple[str, ...], *commands: str) -> None:
 
 
 def _processor_s(leader: int) -> float:
-    """Add up a process group. An executor's committer belongs to it, although it is no child."""
+    """Add up a process group. An executor's workers belong to it."""
     total = 0.0
     for process in Path("/proc").glob("[0-9]*"):
         # A process or a thread may exit meanwhile.

@@ -13,15 +13,15 @@ from benchmark.marks import PAGE, replace
 
 MARK = "cloudburst figures"
 _AMOUNTS = (
-    "{alone} on Cloudburst alone, and {aft} with `aft`. With exact updates, that is "
-    "{isolation} on Anna, {redis} on Redis and {postgres} on PostgreSQL."
+    "{alone} on Cloudburst alone. With `aft`, that is {anna} on Anna, {redis} on Redis and "
+    "{postgres} on PostgreSQL, and {coordination-free} on Anna without coordination."
 )
 _WITH_AFT = [setup for setup in SETUPS if setup != ALONE]
 _HEADLINES = {
     "direct": f"A call of two functions with four gets and two puts takes {_AMOUNTS}",
     "rate": f"Eight clients make such calls at {_AMOUNTS}",
     "rate-far": f"With the store 1 ms away, they make them at {_AMOUNTS}",
-    "counter": "Eight clients increment one counter exactly at {isolation} on Anna, {redis} on Redis "
+    "counter": "Eight clients increment one counter exactly at {anna} on Anna, {redis} on Redis "
     "and {postgres} on PostgreSQL. Cloudburst alone makes such calls at {alone}, but loses increments.",
 }
 
@@ -30,13 +30,13 @@ Results: TypeAlias = dict[Variant, Result]
 
 
 def lines(name: str, results: Results, *, with_processes: bool) -> Iterator[str]:
-    """Describe one row for the terminal. A variant of `--compare` also gets its change in percent."""
+    """Describe one row for the terminal. A variant with a label also gets its change in percent."""
     row = ROWS[name]
     plain = _plain_figures(row, results)
     yield f"{name}:"
     for variant, result in results.items():
         figure = result.figure(row)
-        line = f"  {variant!s:24}{_amount(row, figure):>9}"
+        line = f"  {variant!s:30}{_amount(row, figure):>9}"
         if ALONE in plain:
             line += f"  ratio {figure / plain[ALONE]:.2f}"
         if variant.label:
@@ -63,7 +63,9 @@ def write(root: Path, results: dict[str, Results], machine: str) -> None:
 
 
 def _plain_figures(row: Row, results: Results) -> dict[str, float]:
-    return {variant.setup: one.figure(row) for variant, one in results.items() if not variant.label}
+    return {
+        variant.setup: result.figure(row) for variant, result in results.items() if not variant.label
+    }
 
 
 def _table_line(row: Row, figures: dict[str, float]) -> str:

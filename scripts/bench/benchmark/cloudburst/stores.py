@@ -1,4 +1,4 @@
-"""The stores on which Cloudburst's scheduler serves Anna's protocol itself."""
+"""The stores other than Anna."""
 
 from __future__ import annotations
 
