@@ -15,7 +15,6 @@ from typing import NamedTuple
 
 import pytest
 
-from cloudburst_cluster import Installation, checkout
 from cloudburst_faults import judge, stores
 from cloudburst_faults.deployment import Deployment
 from cloudburst_faults.faults import KINDS
@@ -32,34 +31,26 @@ class Scenario(NamedTuple):
     seed: int
     faults_at_once: int
     schedulers: int
-    has_isolation: bool
+    is_local: bool
+    has_isolation: bool = True
 
 
 SCENARIOS = {
-    "singles": Scenario(seed=1, faults_at_once=1, schedulers=1, has_isolation=True),
-    "pairs": Scenario(seed=2, faults_at_once=2, schedulers=2, has_isolation=True),
-    "no_levels": Scenario(seed=3, faults_at_once=2, schedulers=1, has_isolation=False),
-}
-PLATFORMS = {
-    "standin-anna_server": (Installation, stores.anna_server),
-    "checkout-anna_server": (checkout, stores.anna_server),
-    "checkout-real_anna": (checkout, stores.real_anna),
-    "standin-redis": (Installation, stores.redis),
-    "checkout-redis": (checkout, stores.redis),
-    "standin-postgres": (Installation, stores.postgres),
-    "checkout-postgres": (checkout, stores.postgres),
+    "local": Scenario(seed=1, faults_at_once=1, schedulers=1, is_local=True),
+    "cluster": Scenario(seed=2, faults_at_once=2, schedulers=2, is_local=False),
+    "no_levels": Scenario(seed=3, faults_at_once=2, schedulers=1, is_local=True, has_isolation=False),
 }
 #: Only Anna can lack the isolation levels.
 RUNS = {
-    f"{platform}-{name}": (*PLATFORMS[platform], scenario)
-    for platform in PLATFORMS
+    f"{store.__name__}-{name}": (store, scenario)
+    for store in (stores.anna_server, stores.real_anna, stores.redis, stores.postgres)
     for name, scenario in SCENARIOS.items()
-    if scenario.has_isolation or "anna" in platform
+    if scenario.has_isolation or "anna" in store.__name__
 }
 
 
 def plan_of(scenario, store):
-    kinds = {kind.name: kind for kind in KINDS if not (kind.needs_front and store.routing)}
+    kinds = {kind.name: kind for kind in KINDS if store.durable or not kind.needs_durable_store}
     wanted = dict.fromkeys(os.environ.get("AFT_TEST_FAULTS", "").split() or kinds)
     assert wanted.keys() <= kinds.keys(), f"AFT_TEST_FAULTS may have only {' '.join(kinds)}"
     seed = int(os.environ.get("AFT_TEST_SEED", scenario.seed))
@@ -86,18 +77,15 @@ def site(network, place, request):
 
 
 @pytest.mark.timeout(1500 + CALLS // 5)
-@pytest.mark.parametrize(("cloudburst", "start_store", "scenario"), RUNS.values(), ids=RUNS)
-def test_the_history_under_faults_keeps_the_promises(cloudburst, start_store, scenario, site, capsys):
-    installation = cloudburst()
+@pytest.mark.parametrize(("start_store", "scenario"), RUNS.values(), ids=RUNS)
+def test_the_history_under_faults_keeps_the_promises(start_store, scenario, site, capsys):
     store = start_store(site, scenario.has_isolation)
     plan = plan_of(scenario, store)
-    adapter = os.environ.get("AFT_TEST_ADAPTER", "")
-    deployment = Deployment(site, store, installation, scenario.schedulers, adapter)
-    clients = site.machine("clients")
-    with clients.entered():
+    deployment = Deployment(site, store, scenario.schedulers, is_local=scenario.is_local)
+    with deployment.clients.entered():
         deployment.start()
         print(f"0 s is {time.strftime('%X')} in the logs")  # noqa: T201
-        run = Run(deployment, clients.ip, plan)
+        run = Run(deployment, plan)
         try:
             run.execute()
         finally:

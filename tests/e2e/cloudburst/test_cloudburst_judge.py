@@ -5,14 +5,17 @@ from __future__ import annotations
 import pytest
 
 from cloudburst_faults.history import Answer, Call, Fault, History, Operation, Outcome, Read
-from cloudburst_faults.judge import LOST_AFTER_S, violations
+from cloudburst_faults.judge import DEADLINE_S, LOST_AFTER_S, violations
 
 #: Two transfers between the same accounts, an append, and two operations that only read.
 PAY = Operation(1, {"x": -5, "y": 5})
 PAY_AGAIN = Operation(2, {"x": -5, "y": 5})
 APPEND = Operation(3, {"x": 0}, has_id=True)
+#: A transfer that the set `s` records, and an addition to that set.
+RECORD = Operation(4, {"x": -5, "y": 5}, frozenset("s"))
+JOIN = Operation(5, additions=frozenset("s"))
 AUDIT, CLOSING = Operation(8), Operation(9, is_closing=True)
-UPDATES = {one.number: one.updates for one in (PAY, PAY_AGAIN, APPEND)}
+UPDATES = {operation.number: operation.updates for operation in (PAY, PAY_AGAIN, APPEND, RECORD)}
 ERROR, UNKNOWN, RESULT_LOST = Outcome.ERROR, Outcome.UNKNOWN, Outcome.RESULT_LOST
 ON_BOTH_STORES = pytest.mark.parametrize("has_isolation", [True, False])
 
@@ -25,12 +28,15 @@ def saw(**values):
     )
 
 
-def call(operation, began, *answers, lasts=1, **more):
+def call(operation, began, *answers, versions=(0,), **more):
     """A call whose answers are errors, or the reads of a result."""
-    at = began + lasts
+    error = {"text": "planned failure" if operation.raises else ""}
+    result = {"number": operation.number, "versions": versions}
     made = [
-        Answer(at, one) if isinstance(one, Outcome) else Answer(at, Outcome.RESULT, one)
-        for one in answers
+        Answer(began + 1, answer, **error)
+        if isinstance(answer, Outcome)
+        else Answer(began + 1, Outcome.RESULT, answer, **result)
+        for answer in answers
     ]
     return Call(operation, began, answers=made, **more)
 
@@ -39,14 +45,16 @@ def end(**values):
     return call(CLOSING, 1000, saw(**values))
 
 
-def broken(*calls, faults=(), has_isolation=True):
-    found = violations(History(list(calls), list(faults)), has_isolation=has_isolation)
+def broken(*calls, faults=(), deployments=(), has_isolation=True):
+    history = History(list(calls), list(faults), list(deployments))
+    found = violations(history, has_isolation=has_isolation)
     return {violation.rule for violation in found}
 
 
 PAID = call(PAY, 0, saw(x=[], y=[]))
 WITH_PAYMENT, EMPTY = end(x=[1], y=[1]), end(x=[], y=[])
-CRASH = Fault("kill-executor", 0, 10)
+OUTAGE = Fault("kill-store", 0, DEADLINE_S)
+CRASH = Fault("kill-executor", 0, 10, is_crash=True)
 
 
 @ON_BOTH_STORES
@@ -62,7 +70,7 @@ def test_a_serial_history_is_right(has_isolation):
         (Fault("kill-scheduler", 21, 30, dead={1}), {"no answer"}),
         (Fault("kill-scheduler", 5, 19, dead={0}), {"no answer"}),
         (Fault("kill-scheduler", 21 + LOST_AFTER_S, 500, dead={0}), {"no answer"}),
-        (Fault("pause-scheduler", 21, 30, silent={0}), {"no answer"}),
+        (Fault("pause-scheduler", 21, 30), {"no answer"}),
     ],
 )
 def test_only_the_death_of_its_scheduler_excuses_a_missing_answer(fault, rules):
@@ -71,46 +79,53 @@ def test_only_the_death_of_its_scheduler_excuses_a_missing_answer(fault, rules):
 
 @ON_BOTH_STORES
 def test_an_ordinary_error_has_no_effect(has_isolation):
-    found = broken(call(PAY, 0, ERROR), WITH_PAYMENT, faults=[CRASH], has_isolation=has_isolation)
+    found = broken(call(PAY, 0, ERROR), WITH_PAYMENT, faults=[OUTAGE], has_isolation=has_isolation)
     assert found == {"effect of a failed call"}
 
 
 def test_a_later_call_of_an_id_does_not_excuse_the_effect_of_a_failed_one():
     failed, repeated = call(APPEND, 0, ERROR), call(APPEND, 5, saw(x=[]))
-    assert not broken(failed, repeated, end(x=[3]), faults=[CRASH])
+    assert not broken(failed, repeated, end(x=[3]), faults=[OUTAGE])
     early = call(AUDIT, 2, saw(x=[3]))
-    assert broken(failed, early, repeated, end(x=[3]), faults=[CRASH]) == {"effect of a failed call"}
+    assert broken(failed, early, repeated, end(x=[3]), faults=[OUTAGE]) == {"effect of a failed call"}
 
 
 def test_a_call_that_raises_has_no_effect_whatever_its_answer():
     raising = Operation(1, PAY.updates, raises=True)
     assert not broken(call(raising, 0, ERROR), EMPTY)
-    assert broken(call(raising, 0, UNKNOWN), WITH_PAYMENT) == {"effect of a failed call"}
-
-
-def test_an_unknown_outcome_is_all_or_nothing():
-    unknown = call(PAY, 0, UNKNOWN)
-    assert not broken(unknown, EMPTY)
-    assert not broken(unknown, WITH_PAYMENT)
-    assert broken(unknown, end(x=[1], y=[])) == {"fractured read", "lost update"}
-
-
-def test_a_call_that_is_said_to_have_taken_effect_has():
-    assert broken(call(PAY, 0, RESULT_LOST), EMPTY) == {"lost update"}
+    assert broken(call(raising, 0), WITH_PAYMENT) == {"no answer", "effect of a failed call"}
+    assert broken(call(raising, 0, UNKNOWN), EMPTY, faults=[OUTAGE]) == {"missing error"}
 
 
 @pytest.mark.parametrize(
-    ("error", "is_direct", "is_right"),
-    [(ERROR, False, False), (UNKNOWN, False, False), (ERROR, True, False), (UNKNOWN, True, True)],
+    ("answers", "fault"), [([UNKNOWN], OUTAGE), ([], Fault("kill-scheduler", 0, 1, dead={0}))]
 )
-def test_no_error_contradicts_or_replaces_a_result(error, is_direct, is_right):
-    twice = call(PAY, 0, saw(x=[], y=[]), error, is_direct=is_direct)
-    assert ("contradicting answers" not in broken(twice, WITH_PAYMENT)) == is_right
+def test_an_unknown_or_lost_call_is_all_or_nothing_and_at_most_once(answers, fault):
+    unknown = call(PAY, 0, *answers)
+    assert not broken(unknown, EMPTY, faults=[fault])
+    assert not broken(unknown, WITH_PAYMENT, faults=[fault])
+    assert broken(unknown, end(x=[1], y=[]), faults=[fault]) == {"fractured read", "lost update"}
+    assert broken(unknown, end(x=[1, 1], y=[1, 1]), faults=[fault]) == {"applied twice"}
 
 
-@pytest.mark.parametrize("faults", [[], [Fault("cut-node-node", 0, 10, is_cut=True)]])
-def test_a_short_cut_causes_no_error(faults):
-    assert broken(call(PAY, 0, ERROR), EMPTY, faults=faults) == {"needless error"}
+def test_a_call_that_is_said_to_have_taken_effect_has():
+    assert broken(call(PAY, 0, RESULT_LOST), EMPTY, faults=[OUTAGE]) == {"lost update"}
+
+
+@pytest.mark.parametrize("second", [ERROR, UNKNOWN, saw(x=[], y=[])])
+@pytest.mark.parametrize("is_direct", [False, True])
+def test_a_call_gets_one_answer(second, is_direct):
+    twice = call(PAY, 0, saw(x=[], y=[]), second, is_direct=is_direct)
+    assert "several answers" in broken(twice, WITH_PAYMENT, faults=[OUTAGE])
+
+
+@pytest.mark.parametrize("error", [ERROR, UNKNOWN])
+def test_only_a_long_outage_or_three_crashes_excuse_an_error(error):
+    failed = call(PAY, 0, error)
+    for faults in ([], [Fault("reboot-node", 0, 10)], [CRASH] * 2):
+        assert broken(failed, EMPTY, faults=faults) == {"needless error"}
+    for faults in ([OUTAGE], [CRASH] * 3):
+        assert not broken(failed, EMPTY, faults=faults)
 
 
 def test_each_call_of_an_id_gets_the_same_result():
@@ -161,24 +176,16 @@ def test_only_isolation_levels_prevent_a_lost_update():
 
 
 def test_without_levels_an_earlier_call_does_not_overwrite_a_later_one():
-    silence = Fault("pause-scheduler", 0, 3, silent={0})
-    later = call(PAY_AGAIN, 2, saw(x=[], y=[]))
-    assert broken(PAID, later, WITH_PAYMENT, faults=[silence], has_isolation=False) == {"stale read"}
+    later = call(PAY_AGAIN, 2, saw(x=[1], y=[1]))
+    assert broken(PAID, later, WITH_PAYMENT, has_isolation=False) == {"stale read"}
 
 
 @ON_BOTH_STORES
-@pytest.mark.parametrize(
-    ("fault", "rules"),
-    [
-        (CRASH, {"stale read"}),
-        (Fault("pause-scheduler", 0.5, 5, silent={0}), set()),
-        (Fault("pause-scheduler", 0.5, 5, silent={1}), {"stale read"}),
-        (Fault("pause-scheduler", 1.5, 5, silent={0}), {"stale read"}),
-    ],
-)
-def test_a_call_sees_answered_calls_unless_its_scheduler_missed_them(fault, rules, has_isolation):
+@pytest.mark.parametrize("fault", [CRASH, Fault("pause-scheduler", 0.5, 5)])
+def test_a_call_sees_answered_calls_whatever_has_failed(fault, has_isolation):
     audit = call(AUDIT, 2, saw(x=[], y=[]))
-    assert broken(PAID, audit, WITH_PAYMENT, faults=[fault], has_isolation=has_isolation) == rules
+    found = broken(PAID, audit, WITH_PAYMENT, faults=[fault], has_isolation=has_isolation)
+    assert found == {"stale read"}
 
 
 def test_a_concurrent_call_need_not_be_seen():
@@ -186,4 +193,67 @@ def test_a_concurrent_call_need_not_be_seen():
 
 
 def test_the_cluster_must_serve_calls_after_the_faults():
-    assert "no final state" in broken(PAID, call(CLOSING, 5, ERROR), faults=[CRASH])
+    assert "no final state" in broken(PAID, call(CLOSING, 5, ERROR), faults=[OUTAGE])
+
+
+def test_only_isolation_levels_prevent_write_skew():
+    first = call(Operation(6, {"x": 0}), 0, saw(x=[], y=[]))
+    second = Operation(7, {"y": 0})
+    final = end(x=[6], y=[7])
+    assert not broken(first, call(second, 0, saw(x=[6], y=[])), final)
+    skewed = first, call(second, 0, saw(x=[], y=[])), final
+    assert broken(*skewed) == {"not serializable"}
+    assert not broken(*skewed, has_isolation=False)
+
+
+def test_additions_commute_unless_both_calls_have_read_the_set():
+    other = Operation(6, additions=frozenset("s"))
+    final = end(s=[5, 6])
+    assert not broken(call(JOIN, 0, saw()), call(other, 0, saw(s=[])), final)
+    assert broken(call(JOIN, 0, saw(s=[])), call(other, 0, saw(s=[])), final) == {"not serializable"}
+
+
+@pytest.mark.parametrize("half", [saw(s=[4], x=[]), saw(s=[], x=[4])])
+def test_with_isolation_levels_members_appear_together_with_their_call(half):
+    recorded = call(RECORD, 0, saw(s=[], x=[], y=[]))
+    history = recorded, call(AUDIT, 0, half), end(s=[4], x=[4], y=[4])
+    assert broken(*history) == {"fractured read"}
+    assert not broken(*history, has_isolation=False)
+
+
+@ON_BOTH_STORES
+def test_a_set_has_the_members_of_answered_calls_and_none_of_failed_ones(has_isolation):
+    how = {"faults": [OUTAGE], "has_isolation": has_isolation}
+    assert broken(call(JOIN, 0, ERROR), end(s=[5]), **how) == {"effect of a failed call"}
+    assert broken(call(JOIN, 0, saw()), call(AUDIT, 2, saw(s=[])), end(s=[5]), **how) == {"stale read"}
+
+
+@ON_BOTH_STORES
+def test_a_retry_sees_no_member_of_its_earlier_attempt(has_isolation):
+    retried = call(JOIN, 0, saw(s=[5]))
+    assert broken(retried, end(s=[5]), has_isolation=has_isolation) == {"applied twice"}
+
+
+def test_each_call_has_a_future_with_its_own_result():
+    report = Operation(6, output_key="out")
+    final = end(out=[6])
+    assert not broken(call(report, 0, saw(), name="future"), final)
+    assert broken(call(report, 0, saw(), name="out"), final) == {"shared future"}
+    twins = call(report, 0, saw(), name="future"), call(AUDIT, 0, saw(), name="future")
+    assert broken(*twins, final) == {"shared future"}
+    assert broken(Call(AUDIT, 0, answers=twins[0].answers)) == {"foreign result"}
+
+
+def test_an_output_key_gets_results_and_no_error():
+    report = call(Operation(6, output_key="out"), 0, saw())
+    assert broken(report, end(out=[])) == {"lost update"}
+    assert broken(report, end(out=[-1])) == {"wrong value"}
+
+
+@pytest.mark.parametrize(
+    ("versions", "rules"),
+    [((2,), set()), ((3,), set()), ((1,), {"old version"}), ((2, 3), {"mixed versions"})],
+)
+def test_a_call_runs_one_version_that_is_not_older_than_the_last_deployment(versions, rules):
+    deployed = call(Operation(6, is_deployed=True), 5, saw(), versions=versions)
+    assert broken(deployed, deployments=[1, 4, 6]) == rules

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import statistics
 import time
@@ -16,7 +15,7 @@ import zmq
 
 import cloudburst_stores
 from anna import Reader, cpu_seconds
-from cloudburst_cluster import PATIENCE_S, Installation, checkout, load, messages, running
+from cloudburst_cluster import PATIENCE_S, Installation, load, messages, running
 
 pytestmark = cloudburst_stores.in_one_run
 CALLS = int(os.environ.get("AFT_TEST_CALLS", "300000"))
@@ -81,17 +80,17 @@ class Client:
 
 
 def processes_of(cloudburst):
-    pids = {f"sidecar {node.name}": node.daemon.process.pid for node in cloudburst.all_nodes()}
-    scheduler = cloudburst.scheduler().pid
-    pids |= {"scheduler": scheduler, "front": cloudburst.committer_of(scheduler)}
+    pids = {f"sidecar {node.name}": node.daemon.process.pid for node in cloudburst.nodes}
+    pids["scheduler"] = cloudburst.scheduler().pid
     for number, executor in enumerate(cloudburst.executors()):
         pids[f"executor {number}"] = executor.pid
-        pids[f"committer {number}"] = cloudburst.committer_of(executor.pid)
     return pids
 
 
 def levels_of(cloudburst, pids):
     levels = {LIVE_DATA: cloudburst.other_store.live_bytes()}
+    # A successful call writes no log line.
+    levels["bytes of logs"] = len(cloudburst.logs() + cloudburst.logs("scheduler"))
     for name, pid in pids.items():
         pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
         levels[f"MiB of {name}"] = pages * os.sysconf("SC_PAGE_SIZE") / 2**20
@@ -129,11 +128,8 @@ def second_and_last_fifth(samples):
 @pytest.mark.timeout(SECONDS_MAX + 600)
 @pytest.mark.parametrize("kind", cloudburst_stores.OTHERS)
 def test_data_memory_files_and_processor_time_stay_level(kind, request):
-    installation = checkout() if os.environ.get("AFT_TEST_CLOUDBURST") else Installation()
-    with contextlib.ExitStack() as cleanup:
-        cloudburst = cleanup.enter_context(
-            running(installation, of_sidecars=LIFETIMES, of_scheduler=FUTURE_LIFETIME, store=kind)
-        )
+    options = {"of_sidecars": LIFETIMES, "of_scheduler": FUTURE_LIFETIME}
+    with running(Installation(), store=kind, **options) as cloudburst:
         dag = cloudburst.dag("ab")
         clients = [Client(cloudburst, dag, number) for number in range(CLIENTS)]
         began = time.monotonic()

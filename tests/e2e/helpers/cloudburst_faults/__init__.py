@@ -4,7 +4,7 @@
 | --- | --- |
 | `run` | puts the other modules together |
 | `deployment`, `machines`, `stores` | Cloudburst, its sidecars and its store, on network namespaces |
-| `workload`, `clients` | the operations, and their calls |
+| `workload`, `clients`, `future_readers` | the operations, and their calls |
 | `faults` | the kinds of faults, and their order |
-| `history`, `judge` | the record of a run, and the promises that it must keep |
+| `history`, `judge`, `serial_order` | the record of a run, and the promises that it must keep |
 """

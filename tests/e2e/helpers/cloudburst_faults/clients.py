@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import zmq
 
 from cloudburst_cluster import load, messages
-from cloudburst_faults.future_readers import AnyReplica, AnyScheduler
+from cloudburst_faults.future_readers import AnyScheduler
 from cloudburst_faults.history import Answer, Call, Outcome, Read
 from cloudburst_faults.workload import Request
 
@@ -35,14 +35,14 @@ class Clients:
     """One thread calls `step` repeatedly. Other threads may call the other public methods."""
 
     def __init__(
-        self, ip: str, schedulers: Sequence[str], routing: str, clock: Callable[[], float], seed: int
+        self, ip: str, schedulers: Sequence[str], clock: Callable[[], float], seed: int
     ) -> None:
         self.calls: list[Call] = []
         self._schedulers = schedulers
         self._now = clock
         self._random = random.Random(f"clients {seed}")
         self._lock = threading.Lock()
-        self._store = AnyReplica(routing, ip) if routing else AnyScheduler(schedulers, ip)
+        self._store = AnyScheduler(schedulers, ip)
         self._responses = self._store.context.socket(zmq.PULL)
         self._address = f"tcp://{ip}:{self._responses.bind_to_random_port(f'tcp://{ip}')}"
         self._queue: deque[Request] = deque()
@@ -51,11 +51,11 @@ class Clients:
         self._send_at = 0.0
         self._awaited: dict[Call, _Awaited] = {}
         self._calls_of: dict[int, int] = defaultdict(int)
-        #: The sockets on which a scheduler has yet to accept a call, and its free sockets.
+        #: The sockets on which a scheduler has yet to acknowledge a call, and its free sockets.
         self._sent: dict[zmq.Socket[bytes], Call] = {}
         self._free: dict[int, list[zmq.Socket[bytes]]] = defaultdict(list)
         self._by_name: dict[str, Call] = {}
-        #: The direct responses that have overtaken the scheduler's reply, by the name of their call.
+        #: The direct responses by the name of their call, which only the later acknowledgement tells.
         self._early: dict[str, list[Answer]] = defaultdict(list)
 
     def close(self) -> None:
@@ -146,7 +146,8 @@ class Clients:
             reply = messages().GenericResponse.FromString(socket.recv())
             self._free[call.scheduler].append(socket)
             if not reply.success:
-                self._note(call, Answer(self._now(), Outcome.ERROR, text=f"refusal {reply.error}"))
+                refusal = f"refusal {reply.error}: {reply.response_id}"
+                self._note(call, Answer(self._now(), Outcome.ERROR, text=refusal))
                 self._send_at = self._now() + _AFTER_REFUSAL_S
                 continue
             call.name = reply.response_id
@@ -191,7 +192,9 @@ class Clients:
     def _answer(self, data: bytes) -> Answer:
         value = load(data)
         if isinstance(value, dict):
-            return Answer(self._now(), Outcome.RESULT, tuple(Read(*read) for read in value["reads"]))
+            reads = tuple(Read(*read) for read in value["reads"])
+            versions = tuple(value["versions"])
+            return Answer(self._now(), Outcome.RESULT, reads, number=value["number"], versions=versions)
         text, _ = value
-        named = (one for one in (Outcome.UNKNOWN, Outcome.RESULT_LOST) if one.value in text)
+        named = (outcome for outcome in (Outcome.UNKNOWN, Outcome.RESULT_LOST) if outcome.value in text)
         return Answer(self._now(), next(named, Outcome.ERROR), text=text)

@@ -1,25 +1,37 @@
-"""Cloudburst in local mode on three nodes, where each executor holds all functions."""
+"""Cloudburst on three nodes. Each has one executor, so there is none to spare for a deployment."""
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
+import sys
 from dataclasses import dataclass
 from typing import Any
 
 import zmq
 
-from cloudburst_cluster import PATIENCE_S, Installation, messages
+from cloudburst_cluster import FILES, PATIENCE_S, ROOT, Installation, messages
 from cloudburst_faults.machines import Machine, Process, Site
 from cloudburst_faults.stores import Store
-from cloudburst_faults.workload import DAGS, functions_of
+from cloudburst_faults.workload import DEPLOYED, REGISTERED, connections_of, functions_of
 from daemon import BINARY, until
 
 _NODES = 3
 _CREATE_FUNCTION_PORT, _CREATE_DAG_PORT = 5001, 5004
-_DAG_ALREADY_EXISTS = 6
 #: A pickle of the function in `tests/cloudburst/programs/ledger.py`.
 _FUNCTION = b"cledger\npost\n."
+_ADAPTER = sys.executable, "-m", "aft_cloudburst"
+_DEPLOY = """
+import json, sys
+import aft_cloudburst, ledger
+from cloudburst.client.client import CloudburstConnection
+
+scheduler, ip, dag, functions, connections = json.loads(sys.argv[1])
+connection = CloudburstConnection(scheduler, ip)
+functions = dict.fromkeys(functions, ledger.post)
+print(aft_cloudburst.deploy(connection, dag, functions, [tuple(pair) for pair in connections]))
+"""
 
 
 @dataclass(frozen=True)
@@ -31,107 +43,108 @@ class Node:
 
 
 class Deployment:
-    """Use it on a machine of the site. `adapter` is a folder with another `aft_cloudburst`, if any."""
+    """Use it on the machine `clients`. In cluster mode, that also has the management server."""
 
-    def __init__(
-        self, site: Site, store: Store, installation: Installation, schedulers: int, adapter: str
-    ) -> None:
+    def __init__(self, site: Site, store: Store, schedulers: int, *, is_local: bool) -> None:
         self.store = store
+        self.clients = site.machine("clients")
         self._site = site
-        self._adapter = [installation.python, "-m", "aft_cloudburst"]
-        self._variables = installation.environment(site.place)
-        if adapter:
-            folders = [os.path.abspath(adapter), self._variables["PYTHONPATH"]]
-            self._variables["PYTHONPATH"] = os.pathsep.join(folders)
-        # Otherwise numpy starts a thread for each processor in each process of the real Cloudburst.
-        self._variables["OPENBLAS_NUM_THREADS"] = "1"
+        self._of_client = Installation().environment(site.place)
+        # The executors have the registered function, and nothing of Cloudburst.
+        paths = os.pathsep.join([str(ROOT / "python"), str(FILES / "programs")])
+        self._of_servers = {**os.environ, "PYTHONPATH": paths}
         self._key = str(site.place / "cluster.pem")
-        fronts = [site.machine(f"scheduler{number}") for number in range(schedulers)]
+        self._management_ip = None if is_local else self.clients.ip
+        self._version = 0
+        heads = [site.machine(f"scheduler{number}") for number in range(schedulers)]
         machines = [site.machine(f"node{number}") for number in range(_NODES)]
-        with_sidecar = [] if store.routing else fronts
-        self._peers = ",".join(machine.ip for machine in [*machines, *with_sidecar])
-        #: The sidecar of each scheduler that serves Anna's protocol.
-        self.front_sidecars = [self._sidecar(machine) for machine in with_sidecar]
-        self.schedulers = [self._scheduler(machine) for machine in fronts]
-        self.scheduler_ips = [machine.ip for machine in fronts]
+        self._peers = ",".join(machine.ip for machine in machines)
+        self.schedulers = [self._scheduler(machine) for machine in heads]
+        self.scheduler_ips = [machine.ip for machine in heads]
         self.nodes = [self._node(machine) for machine in machines]
 
     def start(self) -> None:
+        """Start all processes, and register the chain."""
         subprocess.run([BINARY, "keys", "new", self._key], check=True, capture_output=True)
-        for sidecar in [*(node.sidecar for node in self.nodes), *self.front_sidecars]:
-            sidecar.start()
-            until(lambda one=sidecar: one.check() or "\nready" in f"\n{one.output()}", PATIENCE_S)
+        if self._management_ip:
+            program = str(FILES / "programs/management.py")
+            self._site.process(self.clients, "management", sys.executable, program).start()
         for node in self.nodes:
+            sidecar = node.sidecar
+            sidecar.start()
+            until(lambda own=sidecar: own.check() or "\nready" in f"\n{own.output()}", PATIENCE_S)
             node.supervisor.start()
         for scheduler in self.schedulers:
             scheduler.start()
         self.wait_until_ready()
-        body = messages().Value(body=_FUNCTION).SerializeToString()
-        for name in (name for dag in DAGS for name in functions_of(dag)):
-            assert self._ask(0, _CREATE_FUNCTION_PORT, messages().Function(name=name, body=body)).success
-        for number in range(len(self.schedulers)):
-            self.register_dags(number)
+        self._register()
 
     def wait_until_ready(self) -> None:
         """Wait until each scheduler can place calls on each executor."""
         executors = [f"{node.machine.ip}:0" for node in self.nodes]
         for ip in self.scheduler_ips:
-            self._site.check()
-            command = [*self._adapter, "wait", ip, *executors, "--timeout", str(PATIENCE_S)]
-            ended = subprocess.run(
-                command, cwd=self._site.place, env=self._variables, capture_output=True, check=False
-            )
-            self._site.check()
-            assert ended.returncode == 0, ended.stderr.decode()
+            self._run(self._site.place, *_ADAPTER, "wait", ip, *executors, f"--timeout={PATIENCE_S}")
 
-    def register_dags(self, scheduler: int) -> None:
-        for name, links in DAGS.items():
-            dag = messages().Dag(
-                name=name,
-                functions=[{"name": function} for function in functions_of(name)],
-                connections=[{"source": name + source, "sink": name + sink} for source, sink in links],
-            )
+    def deploy(self) -> None:
+        """Deploy the next version of the diamond, at the schedulers in turn."""
+        self._version += 1
+        folder = self._site.place / f"version{self._version}"
+        folder.mkdir()
+        source = (FILES / "programs/ledger.py").read_text()
+        (folder / "ledger.py").write_text(source.replace("VERSION = 0", f"VERSION = {self._version}"))
+        scheduler = self.scheduler_ips[self._version % len(self.scheduler_ips)]
+        order = [scheduler, self.clients.ip, DEPLOYED, functions_of(DEPLOYED), connections_of(DEPLOYED)]
+        printed = self._run(folder, sys.executable, "-c", _DEPLOY, json.dumps(order))
+        assert int(printed) == self._version
 
-            def is_registered(dag: Any = dag) -> bool:
-                reply = self._ask(scheduler, _CREATE_DAG_PORT, dag)
-                return bool(reply.success or reply.error == _DAG_ALREADY_EXISTS)
+    def _register(self) -> None:
+        """Only the first scheduler gets the DAG, and only once, because it is stored."""
+        body = messages().Value(body=_FUNCTION).SerializeToString()
+        for name in functions_of(REGISTERED):
+            self._ask(_CREATE_FUNCTION_PORT, messages().Function(name=name, body=body))
+        dag = messages().Dag(
+            name=REGISTERED,
+            functions=[{"name": function} for function in functions_of(REGISTERED)],
+            connections=[
+                {"source": source, "sink": sink} for source, sink in connections_of(REGISTERED)
+            ],
+        )
+        self._ask(_CREATE_DAG_PORT, dag)
 
-            until(is_registered, PATIENCE_S)
-
-    def _ask(self, scheduler: int, port: int, request: Any) -> Any:
+    def _ask(self, port: int, request: Any) -> None:
         # The sockets of a shared context would connect from the namespace in which it was first used.
         with zmq.Context() as context, context.socket(zmq.REQ) as socket:
             socket.linger = 0
-            socket.connect(f"tcp://{self.scheduler_ips[scheduler]}:{port}")
+            socket.connect(f"tcp://{self.scheduler_ips[0]}:{port}")
             socket.send(request.SerializeToString())
-            assert socket.poll(PATIENCE_S * 1000), f"scheduler{scheduler} does not answer on port {port}"
-            return messages().GenericResponse.FromString(socket.recv())
+            assert socket.poll(PATIENCE_S * 1000), f"the scheduler does not answer on port {port}"
+            reply = messages().GenericResponse.FromString(socket.recv())
+        assert reply.success, reply
+
+    def _run(self, folder: os.PathLike[str], *command: str) -> str:
+        self._site.check()
+        how: Any = {"cwd": folder, "env": self._of_client, "timeout": 2 * PATIENCE_S}
+        ended = subprocess.run(command, capture_output=True, text=True, check=False, **how)
+        self._site.check()
+        assert ended.returncode == 0, ended.stderr
+        return str(ended.stdout)
 
     def _scheduler(self, machine: Machine) -> Process:
-        settings = {"routing_address": self.store.routing or machine.ip, "policy": "locality"}
-        front = [] if self.store.routing else ["--serve-anna", *self._sockets(machine)]
-        return self._cloudburst(machine, "scheduler", settings, "--pin-everywhere", *front)
+        settings = {"routing_address": machine.ip, "policy": "locality"}
+        return self._cloudburst(machine, "scheduler", settings, "--cluster-key", self._key)
 
     def _node(self, machine: Machine) -> Node:
-        sidecar = self._sidecar(machine)
+        sockets = "--ipc-dir", str(self._site.place / f"{machine.name}-ipc")
+        cluster = "--ip", machine.ip, "--peer", self._peers, "--cluster-key", self._key
+        command = BINARY, "sidecar", *self.store.sidecar_options, *cluster, *sockets
+        sidecar = self._site.process(machine, f"{machine.name}-sidecar", *command)
         settings = {"scheduler_ips": self.scheduler_ips, "thread_id": 0}
-        supervisor = self._cloudburst(
-            machine, "executor", settings, "--restart", *self._sockets(machine)
-        )
+        supervisor = self._cloudburst(machine, "executor", settings, "--restart", *sockets)
         return Node(machine, sidecar, supervisor)
-
-    def _sidecar(self, machine: Machine) -> Process:
-        cluster = ("--ip", machine.ip, "--peer", self._peers, "--cluster-key", self._key)
-        options = (*self.store.sidecar_options, *cluster, *self._sockets(machine))
-        return self._site.process(machine, f"{machine.name}-sidecar", BINARY, "sidecar", *options)
-
-    def _sockets(self, machine: Machine) -> tuple[str, str]:
-        return "--ipc-dir", str(self._site.place / f"{machine.name}-ipc")
 
     def _cloudburst(self, machine: Machine, role: str, settings: object, *options: str) -> Process:
         name = machine.name if role == "scheduler" else f"{machine.name}-{role}"
-        variables = {**self._variables, "STANDIN_SCHEDULER": machine.ip}
-        command = (*self._adapter, role, "conf.yml", *options)
-        process = self._site.process(machine, name, *command, variables=variables)
-        process.configure("conf.yml", {"ip": machine.ip, "mgmt_ip": None, role: settings})
+        command = "env", f"AFT_BIN={BINARY}", *_ADAPTER, role, "conf.yml", *options
+        process = self._site.process(machine, name, *command, variables=self._of_servers)
+        process.configure("conf.yml", {"ip": machine.ip, "mgmt_ip": self._management_ip, role: settings})
         return process

@@ -27,12 +27,11 @@ class Victims:
         self.scheduler = deployment.schedulers[self.scheduler_number]
         self.store = deployment.store.machines
         self.durable_server = deployment.store.durable
-        self.front_sidecars = deployment.front_sidecars
 
     def executor(self) -> int | None:
         return self.node.supervisor.newest_descendant(is_child=True)
 
-    def committer(self) -> int | None:
+    def worker(self) -> int | None:
         return self.node.supervisor.newest_descendant(is_child=False)
 
 
@@ -54,7 +53,7 @@ def _paused(machine: Machine, pid: int | None) -> Iterator[str]:
 
 @contextlib.contextmanager
 def _crashed(machine: Machine, pid: int | None) -> Iterator[str]:
-    """Kill an executor or its committer. The supervisor starts both again."""
+    """Kill an executor or its worker. Each has a parent that starts it again."""
     yield machine.name if _signal(pid, signal.SIGKILL) else ""
 
 
@@ -88,12 +87,12 @@ def _cut(machine: Machine, *others: Machine) -> Iterator[str]:
 class Kind(NamedTuple):
     name: str
     inject: Callable[[Victims], Injection]
-    #: The range of its duration. Most ranges include the 6 s after which a machine counts as dead.
-    seconds: tuple[float, float] = (2, 9)
-    silences_scheduler: bool = False
+    #: The range of its duration. Most ranges include the 2 s after which an order counts as lost.
+    seconds: tuple[float, float] = (1, 9)
+    is_crash: bool = False
     kills_scheduler: bool = False
-    #: Whether it is only for the stores on which the schedulers serve Anna's protocol.
-    needs_front: bool = False
+    #: Whether it is only for the stores that keep their data when they are killed.
+    needs_durable_store: bool = False
 
 
 _BRIEF = (0, 3)
@@ -103,50 +102,21 @@ KINDS = [
     Kind("cut-node-store", lambda at: _cut(at.node.machine, *at.store)),
     # The node still gets calls, for long enough that only its cache could tell it of other commits.
     Kind("cut-node-data", lambda at: _cut(at.node.machine, *at.store, *at.peers), (11, 14)),
-    Kind("cut-scheduler-store", lambda at: _cut(at.scheduler.machine, *at.store)),
-    Kind(
-        "cut-node-scheduler",
-        lambda at: _cut(at.node.machine, at.scheduler.machine),
-        silences_scheduler=True,
-    ),
-    Kind(
-        "cut-node-all",
-        lambda at: _cut(at.node.machine, at.scheduler.machine, *at.store, *at.peers),
-        silences_scheduler=True,
-    ),
+    Kind("cut-node-scheduler", lambda at: _cut(at.node.machine, at.scheduler.machine)),
+    Kind("cut-node-all", lambda at: _cut(at.node.machine, at.scheduler.machine, *at.store, *at.peers)),
+    # The scheduler reaches the store only through the nodes.
+    Kind("cut-scheduler-nodes", lambda at: _cut(at.scheduler.machine, at.node.machine, *at.peers)),
     Kind("pause-sidecar", lambda at: _paused(at.node.machine, at.node.sidecar.pid)),
     Kind("pause-executor", lambda at: _paused(at.node.machine, at.executor())),
-    Kind("pause-committer", lambda at: _paused(at.node.machine, at.committer())),
-    Kind(
-        "pause-scheduler",
-        lambda at: _paused(at.scheduler.machine, at.scheduler.pid),
-        silences_scheduler=True,
-    ),
+    Kind("pause-worker", lambda at: _paused(at.node.machine, at.worker())),
+    Kind("pause-scheduler", lambda at: _paused(at.scheduler.machine, at.scheduler.pid)),
     Kind("kill-sidecar", lambda at: _killed(at.node.sidecar), (0, 5)),
-    Kind(
-        "kill-front-sidecar",
-        lambda at: _killed(at.front_sidecars[at.scheduler_number]),
-        (0, 5),
-        needs_front=True,
-    ),
-    Kind("kill-store", lambda at: _killed(at.durable_server), (0, 5), needs_front=True),
-    Kind("kill-committer", lambda at: _crashed(at.node.machine, at.committer()), _BRIEF),
-    Kind("kill-executor", lambda at: _crashed(at.node.machine, at.executor()), _BRIEF),
-    Kind(
-        "kill-scheduler",
-        lambda at: _killed(at.scheduler),
-        _BRIEF,
-        silences_scheduler=True,
-        kills_scheduler=True,
-    ),
+    Kind("kill-store", lambda at: _killed(at.durable_server), (0, 5), needs_durable_store=True),
+    Kind("kill-worker", lambda at: _crashed(at.node.machine, at.worker()), _BRIEF, is_crash=True),
+    Kind("kill-executor", lambda at: _crashed(at.node.machine, at.executor()), _BRIEF, is_crash=True),
+    Kind("kill-scheduler", lambda at: _killed(at.scheduler), _BRIEF, kills_scheduler=True),
     Kind("reboot-node", lambda at: _rebooted(at.node.machine), (0, 8)),
-    Kind(
-        "reboot-scheduler",
-        lambda at: _rebooted(at.scheduler.machine),
-        _BRIEF,
-        silences_scheduler=True,
-        kills_scheduler=True,
-    ),
+    Kind("reboot-scheduler", lambda at: _rebooted(at.scheduler.machine), _BRIEF, kills_scheduler=True),
 ]
 
 

@@ -1,4 +1,4 @@
-"""The ways in which the clients read futures."""
+"""Reads futures through the schedulers, which answer Anna's protocol."""
 
 from __future__ import annotations
 
@@ -12,26 +12,6 @@ from aft._wire import anna_pb2 as anna
 from anna import Reader
 
 _STORAGE_PORT = 6200
-
-
-class AnyReplica(Reader):
-    """Asks one replica at random, as Anna's own client does."""
-
-    def __init__(self, routing: str, ip: str) -> None:
-        super().__init__(routing, ip)
-        self._found: list[tuple[str, bytes]] = []
-
-    def thread_of(self, key: str) -> str:
-        return random.choice(self.threads_of(key))
-
-    def poll(self, key: str) -> None:
-        """Look for the value of a key, which then is among those that have `arrived`."""
-        if stored := self.lww(key):
-            self._found.append((key, stored.value))
-
-    def arrived(self) -> Iterator[tuple[str, bytes]]:
-        while self._found:
-            yield self._found.pop(0)
 
 
 class AnyScheduler(Reader):

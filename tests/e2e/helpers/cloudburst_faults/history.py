@@ -20,11 +20,20 @@ class Operation:
     number: int
     #: The amount that it adds to the balance of each key. It also appends its number to these keys.
     updates: Mapping[str, int] = field(default_factory=dict)
+    #: The sets to which it adds its number.
+    additions: frozenset[str] = frozenset()
+    output_key: str = ""
     has_id: bool = False
+    is_deployed: bool = False
     #: Whether its last function raises an exception, after all puts.
     raises: bool = False
     #: Whether it reads the final state, after all faults and all other calls.
     is_closing: bool = False
+
+    @property
+    def keys(self) -> frozenset[str]:
+        """The lists and sets that it writes."""
+        return self.additions.union(self.updates)
 
 
 class Read(NamedTuple):
@@ -32,7 +41,8 @@ class Read(NamedTuple):
 
     key: str
     balance: int
-    #: The operations that have led to this value. The last one has written it.
+    #: The operations that have led to this value, of which the last one has written it. Of a set, its
+    #: members, and of an output key, the operation whose result it has.
     entries: tuple[int, ...]
 
 
@@ -49,6 +59,14 @@ class Answer(NamedTuple):
     outcome: Outcome
     reads: tuple[Read, ...] = ()
     text: str = ""
+    #: The operation that has computed the result, and the versions of its functions.
+    number: int | None = None
+    versions: tuple[int, ...] = ()
+
+    @property
+    def is_planned(self) -> bool:
+        """Whether it is the error of a function that was told to raise."""
+        return self.outcome is Outcome.ERROR and "planned failure" in self.text
 
 
 @dataclass(eq=False)
@@ -80,9 +98,8 @@ class Fault:
     ended: float = float("inf")
     #: The processes or machines that it has hit.
     target: str = ""
-    is_cut: bool = False
-    #: The schedulers that could not acknowledge the reports of some executor.
-    silent: frozenset[int] = frozenset()
+    #: Whether it has killed a process in which functions run.
+    is_crash: bool = False
     #: The schedulers that have lost their calls.
     dead: frozenset[int] = frozenset()
 
@@ -97,6 +114,8 @@ class Fault:
 class History:
     calls: list[Call] = field(default_factory=list)
     faults: list[Fault] = field(default_factory=list)
+    #: The time at which each `deploy` has returned. The first one has made the version 1.
+    deployments: list[float] = field(default_factory=list)
 
     def summary(self) -> str:
         """The number of calls of each kind, of their first answers, and of each kind of fault."""
@@ -105,7 +124,7 @@ class History:
             "direct": sum(call.is_direct for call in calls),
             "with an id": sum(call.operation.has_id for call in calls),
             "repeated": len(calls) - len({call.operation.number for call in calls}),
-            "with several answers": sum(len(call.answers) > 1 for call in calls),
+            "with members": sum(bool(call.operation.additions) for call in calls),
         }
         answers = Counter(map(_first_answer, calls))
         faults = Counter(fault.kind for fault in self.faults)
@@ -113,7 +132,7 @@ class History:
         return (
             f"{len(calls)} calls: {_listed(kinds)}\n"
             f"answers: {_listed(answers)}; the slowest took {longest:.1f} s\n"
-            f"{len(self.faults)} faults: {_listed(faults)}"
+            f"{len(self.deployments)} deployments, {len(self.faults)} faults: {_listed(faults)}"
         )
 
     def _latency(self, call: Call) -> float:
@@ -130,7 +149,7 @@ def _first_answer(call: Call) -> str:
     outcome = call.answers[0].outcome
     if outcome is Outcome.ERROR and not call.name:
         return "refusal"
-    return "planned error" if outcome is Outcome.ERROR and call.operation.raises else outcome.value
+    return "planned error" if call.answers[0].is_planned else outcome.value
 
 
 def _listed(counts: Mapping[str, int]) -> str:

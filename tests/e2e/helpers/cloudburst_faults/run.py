@@ -1,4 +1,4 @@
-"""One run of the history test: the clients call continuously, while rounds of faults come and go."""
+"""One run of the history test: the clients call continuously, through faults and deployments."""
 
 from __future__ import annotations
 
@@ -37,15 +37,14 @@ class Plan:
 
 
 class Run:
-    """Use it on the machine of the clients, which has the address `ip`."""
+    """Use it on the machine of the clients."""
 
-    def __init__(self, deployment: Deployment, ip: str, plan: Plan) -> None:
+    def __init__(self, deployment: Deployment, plan: Plan) -> None:
         self._deployment = deployment
         self._plan = plan
         self._random = random.Random(f"faults {plan.seed}")
         self._began = time.monotonic()
-        routing = deployment.store.routing
-        self._clients = Clients(ip, deployment.scheduler_ips, routing, self._now, plan.seed)
+        self._clients = Clients(deployment.clients.ip, deployment.scheduler_ips, self._now, plan.seed)
         self._stepping: Future[None] = Future()
         #: It has all that has happened, also if `execute` fails.
         self.history = History(self._clients.calls)
@@ -54,6 +53,7 @@ class Run:
         workload = Workload(self._plan.seed, self._plan.calls)
         clients = self._clients
         with contextlib.closing(clients), self._calling():
+            self._deploy()
             clients.submit(workload.opening())
             self._wait_for_answers()
             assert all(call.has(Outcome.RESULT) for call in clients.calls), clients.calls
@@ -64,6 +64,10 @@ class Run:
             clients.submit(workload.closing())
             self._wait_for_answers()
             clients.read_futures_again()
+
+    def _deploy(self) -> None:
+        self._deployment.deploy()
+        self.history.deployments.append(self._now())
 
     def _now(self) -> float:
         return time.monotonic() - self._began
@@ -107,6 +111,8 @@ class Run:
             occurred = {fault.kind for fault in self.history.faults}
             if len(occurred) == len(plan.kinds) and len(self.history.calls) >= plan.calls:
                 return
+            # Only now, because a restarted scheduler must serve the DAGs by itself.
+            self._deploy()
             missed = self._round(next(rounds))
             # The other fault of a pair may have ended the process that this one was meant for.
             for kind in missed:
@@ -123,7 +129,6 @@ class Run:
             self._let_pass(max(self._random.uniform(*kind.seconds) for kind in kinds))
         self._deployment.wait_until_ready()
         for scheduler in {number for fault in injected for number in fault.dead}:
-            self._deployment.register_dags(scheduler)
             self._clients.reconnect(scheduler)
         for fault in injected:
             fault.ended = self._now()
@@ -132,14 +137,8 @@ class Run:
     def _inject(self, kind: Kind, repairs: contextlib.ExitStack) -> Fault:
         victims = Victims(self._deployment, self._random)
         self._let_pass(self._random.random())
-        scheduler = frozenset([victims.scheduler_number])
-        fault = Fault(
-            kind.name,
-            self._now(),
-            is_cut=kind.name.startswith("cut-"),
-            silent=scheduler if kind.silences_scheduler else frozenset(),
-            dead=scheduler if kind.kills_scheduler else frozenset(),
-        )
+        dead = frozenset([victims.scheduler_number] if kind.kills_scheduler else [])
+        fault = Fault(kind.name, self._now(), is_crash=kind.is_crash, dead=dead)
         fault.target = repairs.enter_context(kind.inject(victims))
         if fault.target:
             self.history.faults.append(fault)

@@ -21,8 +21,7 @@ _ROUTING_THREADS = 4
 class Store:
     #: A cut from the store is a cut from all of these machines.
     machines: Sequence[Machine]
-    #: The address of Anna's routing tier, through which Cloudburst and its clients read. Empty if the
-    #: schedulers serve Anna's protocol.
+    #: The address of Anna's routing tier. Empty on the other stores.
     routing: str
     sidecar_options: Sequence[str]
     #: The server, if it keeps all its data when it is killed.
