@@ -1,6 +1,6 @@
 """Calls Cloudburst's own executors with its own client, and prints what it has seen as JSON.
 
-own_client.py SCHEDULER OWN_IP register | race FOLDER | load CALLS | singles
+own_client.py SCHEDULER OWN_IP register | race FOLDER | load CALLS | singles | restock
 """
 
 import itertools
@@ -132,6 +132,24 @@ def singles():
     return answers
 
 
-parts = {"register": register, "race": race, "load": load, "singles": singles}
+def restock():
+    """Overwrite with `put_object` what a chain has committed, and read it with a client and a chain."""
+    connection, rounds = connect(), []
+    for first_node in (0, 1):
+        keys = [f"stock-{first_node}-{half}" for half in "xy"]
+        result(call(connection, first_node, keys, "sold"))
+        sold = [connection.get_object(key) for key in keys]
+        for key in keys:
+            assert connection.put_object(key, "restocked")[key]
+        stored = [connection.get_object(key) for key in keys]
+        # A commit needs a moment to reach the other node.
+        deadline, read = time.monotonic() + PATIENCE_S, None
+        while read != stored and time.monotonic() < deadline:
+            read = result(call(connection, first_node, keys))["seen"]
+        rounds.append({"sold": sold, "stored": stored, "read": read})
+    return rounds
+
+
+parts = {"register": register, "race": race, "load": load, "singles": singles, "restock": restock}
 print(json.dumps(parts[sys.argv[3]](*sys.argv[4:]), default=repr), flush=True)
 os._exit(0)

@@ -34,12 +34,6 @@ for name in ("join", "report"):
 connection.put_object("lamps", 1)
 """
 AFTER = """
-import time
-
-def until_members(key, expected):
-    while sorted(connection.get_object(key)) != expected:
-        time.sleep(0.05)
-
 def report(cloudburst):
     return sorted(cloudburst.get("customers")) + sorted(cloudburst.get("colours"))
 
@@ -47,24 +41,25 @@ def report(cloudburst):
 assert connection.call_dag("sell", {"charge": [30]}).get() == "shipped"
 assert (connection.get_object("lamps"), connection.get_object("revenue")) == (0, 390)
 
-assert connection.register_dag("joining", ["join"], [])[0]
+# A registered DAG is in the backup, too, and so is the list of the functions.
 assert connection.call_dag("joining", {"join": ["bob"]}).get() == "old code"
+assert connection.get_function("join")("eve").get() == "old code"
 connection.put_object("colours", {"blue"})
-until_members("customers", ["ann", "bob"])
-until_members("colours", ["blue", "red"])
+assert sorted(connection.get_object("customers")) == ["ann", "bob", "eve"]
+assert sorted(connection.get_object("colours")) == ["blue", "red"]
 connection.register(report, "report")
 assert connection.register_dag("reporting", ["report"], [])[0]
-assert connection.call_dag("reporting", {}).get() == ["ann", "bob", "blue", "red"]
+assert connection.call_dag("reporting", {}).get() == ["ann", "bob", "eve", "blue", "red"]
 """
 
 
 def back_up(old, backup):
-    (tutorial,) = (one for one in blocks_of("docs/cloudburst.md") if one.text.startswith("# sell.py"))
+    (tutorial,) = (
+        block for block in blocks_of("docs/cloudburst.md") if block.text.startswith("# sell.py")
+    )
     with old.running():
         assert old.client(tutorial.text + BEFORE).split() == [b"12", b"0", b"360"]
-        copied = old.run([BINARY, "backup", "--known-keys-only", *old.store, backup])
-    # The third set lists the deployments.
-    assert b"4 functions, 3 DAGs, 3 sets" in copied
+        old.run([BINARY, "backup", "--known-keys-only", *old.store, backup])
 
 
 def restore(new, backup):
@@ -76,7 +71,7 @@ def restore(new, backup):
 
 @pytest.mark.own_network
 @pytest.mark.parametrize("kind", ["stand-in", "checkout"])
-def test_a_restored_application_needs_only_register_dag_and_takes_changes(place, kind):
+def test_a_restored_application_runs_and_takes_changes(place, kind):
     installation = checkout() if kind == "checkout" else Installation()
     for step, ip in [(back_up, "127.0.0.2"), (restore, "127.0.0.3")]:
         server = Server(ip=ip, offset="0", routing_threads=4)

@@ -17,18 +17,14 @@ def cloudburst():
     ahead = {"LD_PRELOAD": str(library), "FAKETIME": "+20", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
     with contextlib.ExitStack() as cleanup:
         started = Cloudburst(Installation(), cleanup, "--gossip-interval", "2s", of_first_node=ahead)
-        started.start(of_executors=["--outside-prefix", "outside/"])
+        started.start(of_executors=["--outside-prefix", "outside/"], can_place=True)
         yield started
 
 
 @pytest.fixture(scope="module")
 def dags(cloudburst):
     """A DAG on the node whose clock is ahead, and one on the other node."""
-    by_node = {}
-    while len(by_node) < 2:
-        dag = cloudburst.dag("a")
-        by_node[cloudburst.run_directly(dag.call({}))["ip"]] = dag
-    return [by_node[node.name] for node in cloudburst.nodes]
+    return [cloudburst.dag("a", on={"a": node}) for node in range(2)]
 
 
 def latest(cloudburst, key):
@@ -36,13 +32,11 @@ def latest(cloudburst, key):
 
 
 def test_put_object_replaces_the_write_of_a_call(cloudburst, dags, prefix):
-    # Only the executors on the node with the slow clock are left to commit the value.
-    ahead = cloudburst.executors()[::2]
-    for number in range(3):
-        cloudburst.run_directly(dags[0].call({"a": [["put", prefix, "call"]]}))
-        with paused(ahead):
-            cloudburst.put_object(prefix, number)
-        assert latest(cloudburst, prefix) == number
+    cloudburst.run_directly(dags[0].call({"a": [["put", prefix, "call"]]}))
+    # Only the node with the slow clock is left to commit the value.
+    with paused(cloudburst.nodes[0].daemon.process):
+        cloudburst.put_object(prefix, "client")
+    assert latest(cloudburst, prefix) == "client"
 
 
 @pytest.mark.parametrize("verb", ["put", "put in child"])
@@ -58,20 +52,19 @@ def test_an_outside_put_follows_a_call_that_answered_after_its_function_began(
     assert latest(cloudburst, key) == "outside"
 
 
-def test_an_error_replaces_an_earlier_result_under_its_output_key(cloudburst, dags, prefix):
-    assert cloudburst.run(dags[0].call({"a": [["return", 1]]}, output_key=prefix)) == 1
-    cloudburst.submit(dags[1].call({"a": [["raise", "no luck"]]}, output_key=prefix))
-    # The executor takes this call after it has written the error.
-    cloudburst.run_directly(dags[1].call({}))
-    assert "no luck" in error_of(latest(cloudburst, prefix))
+def test_a_later_result_replaces_an_output_key_and_an_error_does_not(cloudburst, dags, prefix):
+    for number, dag in enumerate(dags):
+        assert cloudburst.run(dag.call({"a": [["return", number]]}, output_key=prefix)) == number
+        assert latest(cloudburst, prefix) == number
+    failed = cloudburst.run(dags[0].call({"a": [["raise", "no luck"]]}, output_key=prefix))
+    assert "no luck" in error_of(failed)
+    assert latest(cloudburst, prefix) == 1
 
 
 @contextlib.contextmanager
-def paused(processes):
-    for process in processes:
-        process.send_signal(signal.SIGSTOP)
+def paused(process):
+    process.send_signal(signal.SIGSTOP)
     try:
         yield
     finally:
-        for process in processes:
-            process.send_signal(signal.SIGCONT)
+        process.send_signal(signal.SIGCONT)

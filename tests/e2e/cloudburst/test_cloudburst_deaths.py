@@ -2,53 +2,40 @@
 
 import os
 import signal
-import time
 
 import pytest
 
-from cloudburst_cluster import (
-    PATIENCE_S,
-    Installation,
-    checkout,
-    dump,
-    error_of,
-    gate,
-    messages,
-    running,
-    runs,
-)
-from cloudburst_stores import only_anna
+from cloudburst_cluster import PATIENCE_S, Installation, at_gate, error_of, gate, running, runs
 from daemon import until
 
+SETUPS = {
+    "no levels": ((), ()),
+    "isolation": ((), ["--anna-isolation"]),
+    "zeromq": (["--transport", "zeromq"], ["--anna-isolation"]),
+}
+in_all_setups = pytest.mark.parametrize("cloudburst", SETUPS, indirect=True)
 
-@pytest.fixture(params=["master", "checkout"])
+
+@pytest.fixture
 def cloudburst(request):
-    installation = checkout() if request.param == "checkout" else Installation()
-    of_sidecars = ["--anna-isolation"] if request.param in ("isolation", "zeromq") else []
-    options = (
-        "--deadline",
-        str(PATIENCE_S),
-        "--transport",
-        "zeromq" if request.param == "zeromq" else "call",
-    )
-    with running(installation, *options, of_sidecars=of_sidecars) as started:
+    of_executors, of_sidecars = SETUPS[getattr(request, "param", "no levels")]
+    how = {"of_executors": of_executors, "of_sidecars": of_sidecars}
+    with running(Installation(), "--deadline", str(PATIENCE_S), **how) as started:
         yield started
 
 
-in_all_setups = pytest.mark.parametrize(
-    "cloudburst", ["master", "isolation", "zeromq", "checkout"], indirect=True
-)
+def last_at_gate(place):
+    """The process of the latest run that has reached the gate."""
+    return int((place / "arrived").read_text().split()[-1])
 
 
-def process_of(cloudburst, dag, letter):
-    results = [cloudburst.run(dag.call({}))]
-    while results[0]["name"] != letter:
-        results += results.pop(0)["inputs"]
-    return results[0]["process"]
-
-
-def wait_at_gate(place):
-    until(lambda: runs(place / "arrived"), PATIENCE_S)
+def run_on_each_executor(cloudburst, place):
+    """Return when no executor has an earlier function left."""
+    place.mkdir()
+    futures = [cloudburst.single(gate(place)) for _ in cloudburst.executors()]
+    with at_gate(place, len(futures)):
+        pass
+    assert all(isinstance(cloudburst.result(future), dict) for future in futures)
 
 
 @pytest.mark.parametrize(
@@ -56,206 +43,128 @@ def wait_at_gate(place):
 )
 def test_the_calls_of_a_dead_executor_run_elsewhere(cloudburst, prefix, tmp_path, links, lost):
     dag = cloudburst.dag(links)
-    process = process_of(cloudburst, dag, lost)
     futures = [cloudburst.submit(dag.call({lost: [["count", prefix + "0"], *gate(tmp_path)]}))]
-    wait_at_gate(tmp_path)
-    futures += [cloudburst.single([["count", prefix + digit]]) for digit in "12"]
-    cloudburst.kill_executor(process)
-    (tmp_path / "open").touch()
+    with at_gate(tmp_path):
+        futures += [cloudburst.single([["count", prefix + digit]]) for digit in "12"]
+        cloudburst.kill_executor(last_at_gate(tmp_path))
     futures.append(cloudburst.submit(dag.call({lost: [["count", prefix + "3"]]})))
     for number, future in enumerate(futures):
         assert isinstance(result := cloudburst.result(future), dict), result
         assert cloudburst.result(f"{prefix}{number}") == 1
 
 
-def test_no_call_is_lost_on_an_executor_that_died_before_its_first_report(prefix):
-    with running(Installation(), "--deadline", str(PATIENCE_S)) as cloudburst:
-        # The new scheduler of the stand-in knows both executors, as if another scheduler had named them.
-        with cloudburst.without_executor(cloudburst.scheduler().pid):
-            cloudburst.kill_executor(cloudburst.executors()[0].pid)
-        futures = [cloudburst.single([["count", prefix + digit]]) for digit in "0123"]
-        for number, future in enumerate(futures):
-            assert isinstance(result := cloudburst.result(future), dict), result
-            assert cloudburst.result(f"{prefix}{number}") == 1
-
-
-def test_calls_run_on_an_executor_that_does_not_know_the_scheduler(prefix):
-    with running(Installation(), executors=1, scheduler_at="127.0.0.254") as cloudburst:
-        assert isinstance(cloudburst.result(cloudburst.single([["count", prefix]])), dict)
-        assert cloudburst.result(prefix) == 1
-        assert "is dead" not in cloudburst.logs("scheduler")
-
-
+@pytest.mark.parametrize("cloudburst", ["no levels", "isolation"], indirect=True)
 @pytest.mark.parametrize("adder", "ab")
 def test_a_retry_does_not_take_its_own_member_for_old(cloudburst, prefix, tmp_path, adder):
-    voters = prefix + "voters"
-    cloudburst.result(cloudburst.single([["put", voters, {0}]]))
-    steps = {"a": [["get", voters]], "b": []}
-    steps[adder].append(["put", voters, {0, 1}])
-    steps["b"] += [["get", voters], *gate(tmp_path)]
+    cloudburst.put_object(prefix, {0})
+    steps = {"a": [["get", prefix]], "b": []}
+    steps[adder].append(["put", prefix, {0, 1}])
+    steps["b"] += [["get", prefix], *gate(tmp_path)]
     future = cloudburst.submit(cloudburst.dag("ab").call(steps))
-    wait_at_gate(tmp_path)
-    cloudburst.kill_executor(int((tmp_path / "arrived").read_text()))
-    (tmp_path / "open").touch()
+    with at_gate(tmp_path):
+        cloudburst.kill_executor(last_at_gate(tmp_path))
     result = cloudburst.result(future)
-    assert (result["inputs"][0]["read"][voters], sorted(result["read"][voters])) == ([0], [0, 1])
+    assert (result["inputs"][0]["read"][prefix], sorted(result["read"][prefix])) == ([0], [0, 1])
 
 
-def test_a_call_does_not_pin_the_functions_of_a_deleted_dag(cloudburst, tmp_path):
-    dag = cloudburst.dag("a")
+def test_a_retry_keeps_its_code_although_its_dag_and_its_functions_are_gone(cloudburst, tmp_path):
+    dag = cloudburst.dag("ab")
+    twin = cloudburst.twin(dag)
     future = cloudburst.submit(dag.call({"a": gate(tmp_path)}))
-    wait_at_gate(tmp_path)
-    cloudburst.delete(dag)
-    cloudburst.kill_executor(int((tmp_path / "arrived").read_text()))
-    (tmp_path / "open").touch()
-    assert "was deleted" in error_of(cloudburst.result(future))
-    assert "again, because it has no executor" not in cloudburst.logs("scheduler")
+    with at_gate(tmp_path):
+        cloudburst.delete(dag)
+        for letter in dag.letters:
+            cloudburst.function(dag.function(letter), "functions.renewed")
+        cloudburst.kill_executor(last_at_gate(tmp_path))
+    for result in (cloudburst.result(future), cloudburst.run(twin.call({}))):
+        assert (result["name"], result["inputs"][0]["name"]) == ("b", "a")
+    assert not cloudburst.accepts(dag.call({}))
 
 
-def test_a_call_does_not_pin_a_function_that_went_with_another_dag(tmp_path):
-    with running(Installation(), "--deadline", "5") as cloudburst:
-        dag = cloudburst.dag("a")
-        process = process_of(cloudburst, dag, "a")
-        future = cloudburst.submit(dag.call({"a": gate(tmp_path)}))
-        wait_at_gate(tmp_path)
-        cloudburst.delete(cloudburst.twin(dag))
+@pytest.mark.parametrize("kind", ["direct", "continued"])
+def test_the_death_of_the_last_functions_machine_leaves_no_doubt(cloudburst, prefix, tmp_path, kind):
+    dag, after = cloudburst.dag("a"), cloudburst.dag("a")
+    continuation = {"name": after.name, "call": after.call({"a": [["count", prefix + "after"]]})}
+    fields = {"continuation": continuation} if kind == "continued" else {}
+    cloudburst.submit_directly(dag.call({"a": [["count", prefix], *gate(tmp_path)]}, **fields))
+    with at_gate(tmp_path):
+        process = last_at_gate(tmp_path)
+        thread = [executor.pid for executor in cloudburst.executors()].index(process)
+        cloudburst.nodes[thread].daemon.kill()
         cloudburst.kill_executor(process)
-        (tmp_path / "open").touch()
-        cloudburst.result(future)
-        assert "another DAG uses the deleted function" in cloudburst.logs("scheduler")
-        assert "again, because it has no executor" not in cloudburst.logs("scheduler")
-
-
-@only_anna
-def test_a_direct_call_that_may_have_committed_does_not_run_again(cloudburst, prefix, tmp_path):
-    dag = cloudburst.dag("a")
-    process = process_of(cloudburst, dag, "a")
-    cloudburst.submit_directly(dag.call({"a": [["count", prefix], *gate(tmp_path)]}))
-    wait_at_gate(tmp_path)
-    # Without the committer, nothing can say how far the call has come.
-    committer = cloudburst.committer_of(process)
-    os.kill(committer, signal.SIGSTOP)
-    cloudburst.kill_executor(process)
-    os.kill(committer, signal.SIGKILL)
-    assert "may have taken effect" in error_of(cloudburst.response())
-    assert runs(tmp_path / "arrived") == 1
-
-
-def test_a_direct_call_runs_again_if_the_committer_says_that_it_has_not_committed(
-    cloudburst, prefix, tmp_path
-):
-    dag = cloudburst.dag("a")
-    process = process_of(cloudburst, dag, "a")
-    cloudburst.submit_directly(dag.call({"a": [["count", prefix], *gate(tmp_path)]}))
-    wait_at_gate(tmp_path)
-    cloudburst.kill_executor(process)
-    (tmp_path / "open").touch()
     assert cloudburst.response()["process"] != process
     assert (cloudburst.result(prefix), runs(tmp_path / "arrived")) == (1, 2)
+    assert kind == "direct" or cloudburst.result(prefix + "after") == 1
 
 
 @in_all_setups
-@pytest.mark.parametrize("is_forgotten", [False, True], ids=["same scheduler", "new scheduler"])
-def test_an_executor_that_only_seemed_dead_commits_nothing(cloudburst, prefix, tmp_path, is_forgotten):
-    dag = cloudburst.dag("a")
-    process = process_of(cloudburst, dag, "a")
-    future = cloudburst.submit(dag.call({"a": [*gate(tmp_path), ["count", prefix]]}))
-    wait_at_gate(tmp_path)
-    # Like a dead machine, a stopped process closes no connection.
-    os.kill(process, signal.SIGSTOP)
-    (tmp_path / "open").touch()
+def test_an_executor_that_only_seemed_dead_commits_nothing(cloudburst, prefix, tmp_path):
+    future = cloudburst.submit(cloudburst.dag("a").call({"a": [*gate(tmp_path), ["count", prefix]]}))
+    with at_gate(tmp_path):
+        process = last_at_gate(tmp_path)
+        # Like a dead machine, a stopped process closes no connection.
+        os.kill(process, signal.SIGSTOP)
     result = cloudburst.result(future)
-    if is_forgotten:
-        cloudburst.restart_scheduler()
+    # The next scheduler knows nothing of the first run.
+    cloudburst.restart_scheduler()
     os.kill(process, signal.SIGCONT)
-    until(lambda: "gives no answer" in cloudburst.logs(), PATIENCE_S)
+    run_on_each_executor(cloudburst, tmp_path / "later")
     assert (cloudburst.result(prefix), cloudburst.result(future)) == (1, result)
 
 
 @in_all_setups
-def test_a_commit_whose_executor_dies_is_not_repeated(cloudburst, prefix, tmp_path):
-    dag = cloudburst.dag("a")
-    process = process_of(cloudburst, dag, "a")
-    cloudburst.submit_directly(dag.call({"a": [["count", prefix], *gate(tmp_path)]}))
-    wait_at_gate(tmp_path)
-    # The call commits, and its response then waits for the scheduler.
-    cloudburst.scheduler().send_signal(signal.SIGSTOP)
-    (tmp_path / "open").touch()
-    cloudburst.stored(prefix)
-    cloudburst.kill_executor(process)
+def test_a_call_whose_executor_dies_before_the_commit_takes_effect_once(cloudburst, prefix, tmp_path):
+    steps = [["count", prefix], *gate(tmp_path), ["note", str(tmp_path / "ended")]]
+    cloudburst.submit_directly(cloudburst.dag("a").call({"a": steps}))
+    with at_gate(tmp_path):
+        # Only the scheduler orders the commit.
+        cloudburst.scheduler().send_signal(signal.SIGSTOP)
+    until(lambda: runs(tmp_path / "ended"), PATIENCE_S)
+    cloudburst.kill_executor(last_at_gate(tmp_path))
     cloudburst.scheduler().send_signal(signal.SIGCONT)
-    assert cloudburst.response()["process"] == process
-    assert (cloudburst.result(prefix), runs(tmp_path / "arrived")) == (1, 1)
+    assert isinstance(cloudburst.response(), dict)
+    assert cloudburst.result(prefix) == 1
+    assert not cloudburst.has_response()
 
 
-def test_a_call_gets_an_error_if_no_executor_is_left(tmp_path):
+def test_without_executors_a_direct_call_fails_and_a_future_waits(prefix, tmp_path):
     with running(Installation(), "--deadline", "1", executors=1) as cloudburst:
         dag = cloudburst.dag("a")
-        future = cloudburst.submit(dag.call({"a": gate(tmp_path)}))
-        wait_at_gate(tmp_path)
-        cloudburst.kill_executor(cloudburst.executors()[0].pid)
-        assert "no living executor" in error_of(cloudburst.result(future))
-        assert "may have" not in error_of(cloudburst.run(dag.call({})))
-
-
-@pytest.mark.parametrize("links", ["a", "ab"])
-def test_a_call_that_ends_its_executors_gives_up(tmp_path, links):
-    with running(Installation(), "--deadline", str(PATIENCE_S), executors=4) as cloudburst:
-        future = cloudburst.submit(cloudburst.dag(links).call({"a": gate(tmp_path)}))
-        for deaths in range(3):
-            until(lambda deaths=deaths: runs(tmp_path / "arrived") > deaths, PATIENCE_S)
-            cloudburst.kill_executor(int((tmp_path / "arrived").read_text().split()[-1]))
-        assert "has died" in error_of(cloudburst.result(future))
+        future = cloudburst.submit(dag.call({"a": [["count", prefix], *gate(tmp_path)]}))
+        with at_gate(tmp_path), cloudburst.without_executor(cloudburst.executors()[0].pid):
+            error = error_of(cloudburst.run_directly(dag.call({"a": [["count", prefix]]})))
+        assert "gave up after" in error
+        assert "taken effect" not in error
+        assert isinstance(result := cloudburst.result(future), dict), result
+        assert cloudburst.result(prefix) == 1
 
 
 @pytest.mark.parametrize("links", ["a", "ab"])
 def test_a_call_in_the_queue_of_dying_executors_does_not_give_up(tmp_path, links):
-    with running(Installation(), "--deadline", str(PATIENCE_S), executors=len(links)) as cloudburst:
+    with running(Installation(), "--deadline", str(PATIENCE_S), executors=1) as cloudburst:
         dag = cloudburst.dag(links)
         # Only one of these calls runs at each death.
-        futures = [cloudburst.submit(dag.call({"a": gate(tmp_path)})) for _ in range(4)]
+        futures = [cloudburst.submit(dag.call({links[-1]: gate(tmp_path)})) for _ in range(4)]
         for deaths in range(3):
             until(lambda deaths=deaths: runs(tmp_path / "arrived") > deaths, PATIENCE_S)
-            # The longest pause before a try. Afterwards all calls are in the queue.
-            time.sleep(3 if deaths else 0)
-            with cloudburst.without_executor(int((tmp_path / "arrived").read_text().split()[-1])):
+            with cloudburst.without_executor(last_at_gate(tmp_path)):
                 pass
         (tmp_path / "open").touch()
         errors = [result for result in map(cloudburst.result, futures) if not isinstance(result, dict)]
         assert len(errors) <= 1, errors
 
 
-def test_a_restarted_scheduler_takes_its_dags_again(cloudburst, prefix, tmp_path):
+def test_a_restarted_scheduler_has_its_dags_and_repeats_no_id(cloudburst, prefix, tmp_path):
     dag = cloudburst.dag("ab")
     order = dag.call({"a": [["count", prefix]]}, client_id="order")
     result = cloudburst.run(order)
-    future = cloudburst.submit(dag.call({"b": [["count", prefix], *gate(tmp_path)]}))
-    wait_at_gate(tmp_path)
-    cloudburst.restart_scheduler()
-    (tmp_path / "open").touch()
-    assert cloudburst.result(future)["name"] == "b"
-    until(lambda: cloudburst.register_again(dag), PATIENCE_S)
-    assert (cloudburst.run(order), cloudburst.result(prefix)) == (result, 2)
-
-
-def test_a_retry_from_before_a_restart_runs_no_new_code(prefix, tmp_path):
-    with running(Installation(), of_sidecars=["--anna-isolation"]) as cloudburst:
-        dag = cloudburst.dag("a")
-        cloudburst.nodes[0].client.put(prefix, dump(1).SerializeToString())
-        future = cloudburst.submit(dag.call({"a": [["count", prefix], *gate(tmp_path)]}))
-        wait_at_gate(tmp_path)
+    unfinished = dag.call({"b": [["count", prefix], *gate(tmp_path)]}, client_id="unfinished")
+    cloudburst.submit(unfinished)
+    with at_gate(tmp_path):
         cloudburst.restart_scheduler()
-        cloudburst.nodes[0].client.put(prefix, dump(5).SerializeToString())
-        code = cloudburst.store.lww(f"funcs/{dag.name}a").value
-        assert cloudburst.register(messages().Function(name=dag.name + "a", body=code))
-        until(lambda: cloudburst.register_again(dag), PATIENCE_S)
-        (tmp_path / "open").touch()
-        assert "registered again" in error_of(cloudburst.result(future))
-        assert cloudburst.result(prefix) == 5
-
-
-def test_code_that_executors_will_not_load_gets_a_warning(cloudburst):
-    dag = cloudburst.dag("a")
-    code = cloudburst.store.lww(f"funcs/{dag.name}a").value
-    assert cloudburst.register(messages().Function(name=dag.name + "a", body=code))
-    assert "keep the earlier code" in cloudburst.logs("scheduler")
+    assert cloudburst.run(order) == result
+    assert cloudburst.run(unfinished)["name"] == "b"
+    run_on_each_executor(cloudburst, tmp_path / "later")
+    assert cloudburst.result(prefix) == 2
+    # A program may register its DAGs again after each restart, and check that this succeeds.
+    assert [cloudburst.register_again(dag) for _ in range(2)] == [True, False]

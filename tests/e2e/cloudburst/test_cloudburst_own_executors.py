@@ -40,11 +40,9 @@ def start_anna(site):
 def deploy(network, place):
     with contextlib.ExitStack() as cleanup:
 
-        def start(installation, *, scheduler_has_sidecar):
+        def start(installation, **how):
             site = Site(network, place, cleanup)
-            cloudburst = OwnExecutors(
-                site, start_anna(site), installation, scheduler_has_sidecar=scheduler_has_sidecar
-            )
+            cloudburst = OwnExecutors(site, start_anna(site), installation, **how)
             cloudburst.start()
             cloudburst.run("register")
             return cloudburst
@@ -89,4 +87,11 @@ def test_chains_of_aft_support_read_whole_pairs(deploy, place):
 def test_master_runs_with_the_sidecar_as_its_cache(deploy):
     cloudburst = deploy(checkout(), scheduler_has_sidecar=False)
     check_load(cloudburst)
+    check_single_calls(cloudburst)
+
+
+def test_put_object_of_cloudbursts_own_client_replaces_a_commit_through_anna_only(deploy):
+    cloudburst = deploy(checkout(), scheduler_has_sidecar=False, has_gateway=True)
+    seen = cloudburst.run("restock")
+    assert seen == [{"sold": ["sold"] * 2, "stored": ["restocked"] * 2, "read": ["restocked"] * 2}] * 2
     check_single_calls(cloudburst)

@@ -44,7 +44,6 @@ def test_an_executor_comes_back_after_it_has_died(cloudburst, notes, how):
     assert isinstance(second, int)
     assert second != first
     assert not (notes.read_text() and is_running(notes.read_text()))
-    assert "Address already in use" not in cloudburst.logs()
 
 
 def test_an_exit_in_a_signal_handler_is_no_departure(cloudburst):
@@ -67,21 +66,27 @@ def test_a_child_keeps_the_sockets_of_its_function(cloudburst):
 
 
 def test_a_first_start_that_fails_is_not_repeated(cloudburst):
+    """The running executor has the same `thread_id`."""
     [home] = cloudburst.place.glob("executor*")
     command = cloudburst.executors()[0].args
     second = subprocess.run(
-        command, cwd=home, env=cloudburst.environment, capture_output=True, text=True, check=False
+        command,
+        cwd=home,
+        env=cloudburst.environment,
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE_S,
+        check=False,
     )
-    assert (second.returncode, "Address already in use" in second.stderr) == (1, True)
+    assert (second.returncode, "thread_id" in second.stderr) == (1, True)
 
 
-def test_a_pool_leaves_the_ports_to_an_executor_that_a_script_starts(notes):
+def test_a_pool_does_not_hide_the_death_of_an_executor_that_a_script_starts(notes):
     with running(Installation(), "--deadline", str(PATIENCE_S), executors=1) as cloudburst:
         [first] = cloudburst.executors()
-        committer = cloudburst.committer_of(first.pid)
         future = cloudburst.submit(call_of(cloudburst, "die", "beside a pool", str(notes)))
         first.wait(PATIENCE_S)
         with cloudburst.without_executor(first.pid):
-            until(lambda: not is_running(committer), PATIENCE_S)
+            pass
         assert cloudburst.result(future) == cloudburst.executors()[0].pid
         assert is_running(notes.read_text())

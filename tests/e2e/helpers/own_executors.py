@@ -24,9 +24,12 @@ exec chroot "$root" env -C "$PWD" "$@"
 
 
 class OwnExecutors:
-    """The scheduler of `aft-support` needs a sidecar, whereas that of `master` talks to Anna."""
+    """The scheduler of `aft-support` needs a sidecar, whereas that of `master` talks to Anna.
 
-    def __init__(self, site, store, installation, *, scheduler_has_sidecar):
+    With `has_gateway`, the scheduler sends its clients to `aft scheduler --anna-only` in place of Anna.
+    """
+
+    def __init__(self, site, store, installation, *, scheduler_has_sidecar, has_gateway=False):
         self._site = site
         self._store = store
         self._python = installation.python
@@ -34,12 +37,19 @@ class OwnExecutors:
         self._front, self._client = site.machine("scheduler"), site.machine("client")
         self.nodes = [site.machine(f"node{number}") for number in range(2)]
         self._with_sidecar = [*self.nodes, *[self._front] * scheduler_has_sidecar]
+        self._gateway = site.machine("gateway") if has_gateway else None
+        self._key = str(site.place / "cluster.pem")
         (site.place / "root").mkdir()
 
     def start(self):
+        subprocess.run([BINARY, "keys", "new", self._key], check=True, capture_output=True)
+        if self._gateway:
+            options = "--anna-only", "--ip", self._gateway.ip, "--cluster-key", self._key
+            self._start(self._gateway, "gateway", BINARY, "scheduler", *options)
         self._start_sidecars()
         self._start(self._client, "management", self._python, str(FILES / "programs/management.py"))
-        settings = {"routing_address": self._store.routing, "policy": "locality"}
+        routing = self._gateway.ip if self._gateway else self._store.routing
+        settings = {"routing_address": routing, "policy": "locality"}
         scheduler = self._start_cloudburst(self._front, "scheduler", "scheduler", settings)
         # A DAG can choose only between CPUs and GPUs, so the executors of the second node pass for GPUs.
         for node, kind in zip(self.nodes, ("CPU", "GPU"), strict=True):
@@ -70,14 +80,13 @@ class OwnExecutors:
         return json.loads(ended.stdout.splitlines()[-1])
 
     def _start_sidecars(self):
-        key = str(self._site.place / "cluster.pem")
-        subprocess.run([BINARY, "keys", "new", key], check=True, capture_output=True)
+        dialled = ("--scheduler", self._gateway.ip) if self._gateway else ()
         peers = ",".join(machine.ip for machine in self._with_sidecar)
         for machine in self._with_sidecar:
             options = (*self._store.sidecar_options, "--ip", machine.ip, "--peer", peers)
-            command = (BINARY, "sidecar", *options, "--cluster-key", key)
+            command = (BINARY, "sidecar", *options, *dialled, "--cluster-key", self._key)
             sidecar = self._start(machine, f"{machine.name}-sidecar", *command)
-            until(lambda one=sidecar: one.check() or "\nready" in f"\n{one.output()}", PATIENCE_S)
+            until(lambda own=sidecar: own.check() or "\nready" in f"\n{own.output()}", PATIENCE_S)
 
     def _start_executor(self, node, thread, kind):
         settings = {"scheduler_ips": [self._front.ip], "thread_id": thread}

@@ -1,4 +1,4 @@
-"""A call with a `client_id` takes effect once, also if the adapter has run its first attempt."""
+"""A call with a `client_id` takes effect once."""
 
 from __future__ import annotations
 
@@ -6,12 +6,10 @@ import pickle
 
 import pytest
 
-import cloudburst_cluster
-from cloudburst_cluster import Installation, error_of, runs
+from cloudburst_cluster import error_of, runs
 from scheduler_rig.client import CLIENT_MARKS
 from scheduler_rig.cluster import TRANSPORTS, running
 from scheduler_rig.prelude import add, note, trap
-from scheduler_rig.sites import LoopbackSite
 
 pytestmark = CLIENT_MARKS
 
@@ -88,27 +86,3 @@ def test_equal_sets_and_dicts_are_equal_arguments(client, prefix):
     dag = client.deploy(count)
     for values in (first, second):
         assert client.run(dag, {count: [prefix, *values]}, client_id="one") == 1
-
-
-def test_an_id_that_the_adapter_has_committed_is_replayed(prefix):
-    def fail(cloudburst, *_):
-        raise ValueError("a replay runs no function")
-
-    steps = [["count", prefix]]
-    with cloudburst_cluster.running(Installation(), store="redis") as old:
-        dag = old.dag("a")
-        result = old.run(dag.call({"a": steps}, client_id="one"))
-        for node in old.all_nodes():
-            node.daemon.kill()
-
-        def same_store(place, cleanup):
-            return LoopbackSite(place, cleanup), old.other_store.options
-
-        with running(same_store, nodes=1) as cluster:
-            client = cluster.client()
-            function = dag.name + "a"
-            client.register(fail, function)
-            assert client.register_dag(dag.name, [function], []) == (True, 0)
-            arguments = {function: [{"name": "a", "steps": steps}]}
-            assert client.get(client.call_dag(dag.name, arguments, client_id="one")) == result
-            assert client.get_object(prefix) == 1

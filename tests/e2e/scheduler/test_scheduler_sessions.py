@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 
 import pytest
 
-from scheduler_rig.client import CLIENT_MARKS, name_in
+from scheduler_rig.client import CLIENT_MARKS, ClientError, name_in
 from scheduler_rig.cluster import running
 from scheduler_rig.prelude import node
 
@@ -24,13 +25,19 @@ def read(cloudburst, key):
     return [cloudburst.get(key), node()]
 
 
+def knows_reader(client):
+    with contextlib.suppress(ClientError):
+        return client.run("read", {read: ["key"]}, is_direct=True)
+    return False
+
+
 def check_reads_after_writes(schedulers, age_s):
     placed = {name_in("write", write): "node0", name_in("read", read): "node1"}
     with running(schedulers=schedulers, placed=placed) as cluster:
         clients = [cluster.client(number) for number in range(schedulers)]
-        for client in clients:
-            client.deploy(write, name="write")
-            client.deploy(read, name="read")
+        clients[0].deploy(write, name="write")
+        clients[0].deploy(read, name="read")
+        cluster.wait_for(lambda: knows_reader(clients[-1]), "the DAGs at the last scheduler")
         time.sleep(age_s)
         for number in range(40):
             writer = clients[number % schedulers]

@@ -103,6 +103,8 @@ def test_a_function_that_kills_its_executor_fails_after_three_crashes(client, pr
     notes = tmp_path / "notes"
     dag = client.deploy(add, kill, connections=[(add, kill)])
     error = error_of(client.run(dag, {add: [prefix], kill: [str(notes)]}))
+    assert "gave up after" in error
+    assert "has died" in error
     assert "may have taken effect" not in error
     assert runs(notes) == 3
     assert client.run(client.deploy(add), {add: [prefix]}) == 1

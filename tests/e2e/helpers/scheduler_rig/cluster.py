@@ -29,7 +29,7 @@ _LOG_CHARACTERS_SHOWN = 3000
 def executor_command(ipc_dir: Path, transport: str) -> list[str]:
     """The command of an executor whose directory has `conf.yml`."""
     options = ["--ipc-dir", str(ipc_dir), "--transport", transport]
-    return [installation().python, "-m", "aft_cloudburst._runner", "conf.yml", *options]
+    return [installation().python, "-m", "aft_cloudburst", "executor", "conf.yml", *options]
 
 
 def executor_settings(ip: str, thread: int, scheduler_ips: list[str]) -> dict[str, object]:
@@ -55,7 +55,6 @@ class SchedulerCluster:
         self._of_clients = site.machine("clients")
         self._client_variables = {
             **installation().environment(site.place),
-            "STANDIN_ANNA_APART": "1",
             # Otherwise numpy starts a thread for each processor in each real client.
             "OPENBLAS_NUM_THREADS": "1",
         }
@@ -114,7 +113,7 @@ class SchedulerCluster:
         earlier = {daemon: _ready_lines(daemon) for daemon in daemons}
         for daemon in daemons:
             daemon.start()
-        self.wait_for(lambda: all(_ready_lines(one) > earlier[one] for one in daemons), "the daemons")
+        self.wait_for(lambda: all(_ready_lines(own) > earlier[own] for own in daemons), "the daemons")
 
     def _knows_all_executors(self, scheduler: Process) -> bool:
         lines = scheduler.output().splitlines()
