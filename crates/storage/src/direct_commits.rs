@@ -7,7 +7,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::direct::DirectWrite;
-use super::sets::{self, SetKeys, SetRecord};
+use super::sets::{self, SetRecord};
 use super::{CommitBatch, LatticeType, StorageError};
 use aft_core::{AttemptId, Commit, Key, Timestamp, Version, WrittenKey};
 use aft_wire::lattice::Lattice;
@@ -18,26 +18,26 @@ const TIMESTAMP: Timestamp = Timestamp(2);
 /// Sees all commits of a copy. Equal copies give equal commits, so an import can be repeated.
 #[derive(Default)]
 pub struct Conversion {
-    /// The sets wait for the end of the copy, because a later commit may have their record.
-    sets: Vec<(SetKeys, DirectWrite)>,
-    /// The newest record of each set that keeps its other members in a plain key.
-    records: BTreeMap<Key, (Version, SetRecord)>,
+    /// The sets wait for the end of the copy, because a later commit may have their head. Each comes with the key of that head.
+    sets: Vec<(Key, DirectWrite)>,
+    /// The newest version of each head.
+    heads: BTreeMap<Key, (Version, Bytes)>,
 }
 
 impl Conversion {
     /// Gives the commit that the new store gets in place of this one. `None` if it comes with [`Self::finish`].
     ///
     /// # Errors
-    /// [`StorageError::Damaged`] if a direct write or the record of a set cannot be decoded.
+    /// [`StorageError::Damaged`] if a direct write cannot be decoded.
     pub fn convert(&mut self, batch: CommitBatch) -> Result<Option<CommitBatch>, StorageError> {
         let Some(write) = DirectWrite::from_record(&batch)? else {
-            self.note_records(&batch)?;
+            self.note_heads(&batch);
             return Ok(Some(batch));
         };
         let key = Key::parse(&write.key).map_err(damaged)?;
         let is_set = matches!(write.lattice, LatticeType::Set | LatticeType::OrderedSet);
-        if let Some(keys) = SetKeys::of(&key).filter(|_| is_set) {
-            self.sets.push((keys, write));
+        if let Some(head) = sets::head_of(&key).filter(|_| is_set) {
+            self.sets.push((head, write));
             return Ok(None);
         }
         match Lattice::from_payload(write.lattice, write.payload).map_err(damaged)? {
@@ -49,36 +49,37 @@ impl Conversion {
 
     /// Gives the commits of the sets.
     pub fn finish(self) -> impl Iterator<Item = Result<CommitBatch, StorageError>> {
-        let Self { sets, mut records } = self;
-        sets.into_iter().map(move |(keys, write)| {
+        let Self { sets, mut heads } = self;
+        sets.into_iter().map(move |(key, write)| {
             let mut members = sets::members_in(write.payload)?;
             let mut timestamp = TIMESTAMP;
-            // The plain key may lack the members of the last commit.
-            if let Some((version, record)) = records.remove(&keys.record) {
-                members.extend(record.members);
+            let mut segments = Vec::new();
+            // The plain key may lack the members of the last commits, and the head lacks those of other programs.
+            if let Some((version, value)) = heads.remove(&key) {
+                let head = SetRecord::parse(value)?;
+                members.extend(head.members);
+                segments = head.segments;
                 timestamp = Timestamp(version.timestamp.0 + 1);
             }
-            let record = SetRecord {
+            let head = SetRecord {
                 members: members.into_iter().collect(),
                 is_ordered: write.lattice == LatticeType::OrderedSet,
                 is_whole: true,
+                segments,
+                ..SetRecord::default()
             };
-            commit_of(keys.record, record.to_value(), timestamp)
+            commit_of(key, head.to_value(), timestamp)
         })
     }
 
-    fn note_records(&mut self, batch: &CommitBatch) -> Result<(), StorageError> {
+    fn note_heads(&mut self, batch: &CommitBatch) {
         let version = &batch.commit.version;
         for (written, value) in batch.commit.keys.iter().zip(&batch.values) {
-            let is_newest = self.records.get(&written.key).is_none_or(|(known, _)| known < version);
-            if sets::set_of_record(&written.key).is_some() && is_newest {
-                let record = SetRecord::parse(value.clone())?;
-                if !record.is_whole {
-                    self.records.insert(written.key.clone(), (version.clone(), record));
-                }
+            let is_newest = self.heads.get(&written.key).is_none_or(|(known, _)| known < version);
+            if sets::is_head(&written.key) && is_newest {
+                self.heads.insert(written.key.clone(), (version.clone(), value.clone()));
             }
         }
-        Ok(())
     }
 }
 
@@ -119,18 +120,25 @@ mod tests {
     }
 
     #[test]
-    fn a_set_replaces_its_last_record_and_keeps_the_members_of_both() {
+    fn a_set_replaces_its_last_head_and_keeps_the_members_of_both() {
         let mut conversion = Conversion::default();
         assert!(conversion.convert(direct(Lattice::Set(vec!["a".into()]))).unwrap().is_none());
-        let keys = SetKeys::of(&Key::parse("k").unwrap()).unwrap();
-        let last = SetRecord { members: vec!["b".into()], ..SetRecord::default() };
-        let last = commit_of(keys.record.clone(), last.to_value(), Timestamp(1 << 60)).unwrap();
+        let head = sets::head_of(&Key::parse("k").unwrap()).unwrap();
+        let segments = vec![sets::Segment::default()];
+        let last = SetRecord {
+            members: vec!["b".into()],
+            is_whole: true,
+            segments,
+            ..SetRecord::default()
+        };
+        let last = commit_of(head.clone(), last.to_value(), Timestamp(1 << 60)).unwrap();
         assert!(conversion.convert(last.clone()).unwrap().is_some());
 
         let batch = conversion.finish().next().unwrap().unwrap();
-        assert_eq!(batch.commit.keys[0].key, keys.record);
+        assert_eq!(batch.commit.keys[0].key, head);
         assert!(batch.commit.version > last.commit.version);
         let record = SetRecord::parse(batch.values[0].clone()).unwrap();
+        assert_eq!(record.segments.len(), 1);
         assert_eq!((record.members, record.is_whole), (vec!["a".into(), "b".into()], true));
     }
 }

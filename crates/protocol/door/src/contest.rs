@@ -111,7 +111,7 @@ fn contended(state: &State, plan: &Plan) -> Vec<Subject> {
     if plan.is_whole() {
         // The commit takes a turn for its additions. It must not wait for that one while it holds another.
         let guarded: Vec<_> = plan.steps.iter().filter_map(Step::guarded_key).collect();
-        let added = plan.steps.iter().filter_map(Step::added_key).filter(|_| !guarded.is_empty());
+        let added = plan.steps.iter().filter_map(Step::summed_key).filter(|_| !guarded.is_empty());
         return guarded.iter().chain(added).cloned().map(Subject::Key).collect();
     }
     let read =

@@ -141,6 +141,7 @@ impl Door {
             hints: Default::default(),
             chains: Default::default(),
             additions: Default::default(),
+            merges: Default::default(),
         };
         Self {
             tasks: Map::with_hasher(hasher.clone()),
@@ -319,6 +320,7 @@ impl Door {
         let mut state = self.shared.state.lock();
         state.attempt_ended(attempt);
         state.additions.take(attempt);
+        state.merges.take(attempt);
         state.chains.own_commits.note_end(end);
         state.note_end_for_locks(end);
         state.watches.tail.note_end(end);
@@ -520,6 +522,7 @@ impl Door {
             && self.usage.is_empty()
             && self.single_steps.is_empty()
             && state.additions.is_empty()
+            && state.merges.is_empty()
             && state.turns.is_empty()
             && state.lock_waiters.is_empty()
             && state.answers.is_empty()

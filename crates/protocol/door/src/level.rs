@@ -22,7 +22,7 @@ impl Level {
     /// The level of one request.
     pub(crate) fn of(named: Option<i32>, steps: &[Step], shared: &Shared) -> Result<Self, Failure> {
         let named = named.map(parse).transpose()?;
-        let asked = named.unwrap_or_default().max(Step::isolation_of(steps));
+        let asked = named.unwrap_or_default().max(Step::isolation_of(steps, &shared.node));
         let default = match shared.node.guards {
             GuardSupport::Nothing(why) if asked > Isolation::ReadAtomic => {
                 return Err(refused(&Refusal::NotGuarded(why)));

@@ -13,7 +13,7 @@ use crate::failure::{invalid, refused, too_large};
 use crate::level::Level;
 use crate::steps::{Step, Steps};
 use crate::task::{Shared, Task};
-use crate::{Caller, futures, locks, once, queue, remembered, sets, tokens, watch};
+use crate::{Caller, futures, locks, once, queue, remembered, tokens, watch};
 use aft_api::v1::transact_request::End as Ending;
 use aft_api::v1::{self, Failure, ResultFormat, StoredResult, TransactRequest};
 use aft_api::{ErrorCode, ids};
@@ -38,8 +38,6 @@ pub(crate) struct Plan {
     /// Whether the node can read all commits of `after`.
     pub(crate) is_caught_up: bool,
     pub(crate) wants_id: bool,
-    /// The request is one blind merge, which a plain key can take without a commit.
-    pub(crate) may_merge_directly: bool,
     /// The reads must see all acknowledged commits.
     pub(crate) is_fresh: bool,
     /// The node has not read the log within the request's `lag_max_ms`.
@@ -239,13 +237,7 @@ impl Plan {
         if let Some(first) = steps.first() {
             once.steps = digest.map(|digest| (digest, first.summary()));
         }
-        sets::check_request(&steps, &end)?;
-        let may_merge_directly = is_own
-            && once.id.is_none()
-            && shared.node.plain_keys
-            && matches!(&steps[..], [Step::Merge(merge)] if merge.is_blind());
-        let guarded_steps = if may_merge_directly { &[] } else { &steps[..] };
-        let level = Level::of(request.isolation, guarded_steps, shared)?;
+        let level = Level::of(request.isolation, &steps, shared)?;
         // Only the commit of an attempt lets the store check reads.
         let checks_reads =
             level.in_force() == Isolation::Serializable && steps.iter().any(Step::reads);
@@ -292,7 +284,6 @@ impl Plan {
             once: Arc::new(once),
             is_caught_up: false,
             wants_id: request.wants_id,
-            may_merge_directly,
             is_fresh: request.fresh || needs_latest || is_fenced,
             is_lagging: false,
             confirms: request.confirm,

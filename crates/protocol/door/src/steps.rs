@@ -1,6 +1,7 @@
 //! The steps of a request: what makes them valid, and what they read and write.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -19,7 +20,7 @@ use aft_api::v1::{self, Entry, Failure, StepResult};
 use aft_api::{Owner, reserved};
 use aft_core::key::KEY_BYTES_MAX;
 use aft_core::{AttemptId, Key, KeyRange, Timestamp, abbreviated};
-use aft_node::{Isolation, Lifetime, NewValue, ReadValue, ScanRange, ValueSource};
+use aft_node::{Isolation, Lifetime, NewValue, NodeConfig, ReadValue, ScanRange, ValueSource};
 use aft_storage::GuardSupport;
 
 /// The keys of a page, unless the request names a limit.
@@ -49,7 +50,7 @@ pub(crate) enum Step {
         key: Key,
         addition: Box<Addition>,
     },
-    Merge(Box<Merge>),
+    Merge(Arc<Merge>),
     Queue(queue::Step),
 }
 
@@ -108,6 +109,12 @@ impl Step {
         keys.iter().map(|(_, key)| key)
     }
 
+    /// The heads of the sets that a get may read.
+    pub(crate) fn read_heads(&self) -> impl Iterator<Item = Key> {
+        let has_sets = matches!(self, Self::Get { sets: true, .. });
+        self.read_keys().filter(move |_| has_sets).filter_map(aft_storage::sets::head_of)
+    }
+
     /// The keys that this step reads in order to check or to change them.
     pub(crate) fn updated_keys(&self) -> impl Iterator<Item = &Key> {
         let checked = if let Self::Check(check) = self { Some(&check.key) } else { None };
@@ -133,6 +140,11 @@ impl Step {
         if let Self::Accumulate { key, .. } = self { Some(key) } else { None }
     }
 
+    /// The key whose next value the commit computes for an addition or a merge.
+    pub(crate) fn summed_key(&self) -> Option<&Key> {
+        if let Self::Merge(merge) = self { Some(&merge.head) } else { self.added_key() }
+    }
+
     /// The key and the value of a put that writes nothing else.
     pub(crate) fn only_value(&self) -> Option<(&Key, &Bytes)> {
         let Self::Put(changes) = self else { return None };
@@ -153,11 +165,12 @@ impl Step {
     }
 
     /// The lowest level at which the commit guards all keys that the steps rely on.
-    pub(crate) fn isolation_of(steps: &[Self]) -> Isolation {
+    pub(crate) fn isolation_of(steps: &[Self], node: &NodeConfig) -> Isolation {
         let mut guarded: BTreeSet<_> = steps.iter().filter_map(Self::guarded_key).collect();
         let needs_guards = |step: &Self| match step {
             Self::Queue(step) => !step.is_blind(),
-            _ => matches!(step, Self::Accumulate { .. } | Self::Merge(_)),
+            Self::Merge(merge) => merge.needs_guards(node),
+            _ => matches!(step, Self::Accumulate { .. }),
         };
         if guarded.is_empty() && !steps.iter().any(needs_guards) {
             return Isolation::ReadAtomic;
@@ -267,7 +280,7 @@ impl<'a> Steps<'a> {
             }
             Some(Sent::Merge(step)) => {
                 self.caller.may_write(&step.key)?;
-                Step::Merge(Box::new(Merge::new(self.readable(&step.key)?, step)?))
+                Step::Merge(Arc::new(Merge::new(self.readable(&step.key)?, &step)?))
             }
             Some(Sent::Emit(emit)) => {
                 let emit = v1::Emit { payload: self.detached(emit.payload), ..emit };
@@ -372,6 +385,7 @@ pub(crate) struct Work<'a> {
     reply_bytes: usize,
     /// `None` while the attempt has no additions.
     additions: Option<Overlay<'a>>,
+    pub(crate) merges: sets::Changes,
     /// Whether the attempt has writes of this request, because a later step has read them.
     pub(crate) has_written: bool,
     /// The position of the check or the add that has failed on a stored version.
@@ -392,6 +406,7 @@ impl<'a> Work<'a> {
             task,
             txn,
             additions,
+            merges: sets::Changes::default(),
             writes,
             written,
             indexed,
@@ -414,14 +429,19 @@ impl<'a> Work<'a> {
     /// Hands the waiting writes to the attempt, together with `more`. After a failure they still wait.
     pub(crate) async fn flush(&mut self, more: Vec<(Key, NewValue)>) -> Result<(), Failure> {
         let added = self.additions.as_mut().filter(|additions| additions.has_changes());
-        if self.writes.is_empty() && more.is_empty() && added.is_none() {
+        let merging = self.txn.filter(|_| !self.merges.is_empty());
+        if self.writes.is_empty() && more.is_empty() && added.is_none() && merging.is_none() {
             return Ok(());
         }
         added.iter().try_for_each(|added| added.check_room())?;
+        merging.iter().try_for_each(|txn| self.merges.check_room(self.task, txn))?;
         // Also without writes, the node tells whether the attempt still takes steps.
         self.task.put(self.txn, self.writes.iter().cloned().chain(more).collect()).await?;
         (self.writes, self.written, self.indexed) = Default::default();
         self.has_written = true;
+        if let Some(txn) = merging {
+            Box::pin(std::mem::take(&mut self.merges).keep(self.task, txn)).await?;
+        }
         match added {
             Some(added) => Box::pin(added.keep()).await,
             None => Ok(()),
@@ -476,7 +496,11 @@ impl<'a> Work<'a> {
                         .add(key, addition);
                 }
                 Step::Merge(merge) => {
-                    self.writes.extend(Box::pin(merge.take(self.task, self.txn)).await?);
+                    // A commit checks only the keys that its transaction has read.
+                    if merge.is_update {
+                        self.read_one(&merge.head).await?;
+                    }
+                    self.merges.add(merge.clone());
                 }
                 Step::Queue(step) => {
                     result = Box::pin(step.take(self.task, self.txn, &mut self.writes)).await?;
@@ -574,6 +598,7 @@ impl<'a> Work<'a> {
             Some(before) => Lifetime::Until(before.expires),
             None => change.new.lifetime,
         };
+        self.txn.iter().for_each(|txn| self.merges.note_write(self.task, txn, &change.key));
         self.writes.push((change.key.clone(), NewValue { value, lifetime }));
         if let Some((key, value)) = change.content_type.clone() {
             self.writes.push((key, NewValue { value, lifetime }));

@@ -17,6 +17,7 @@ use crate::locks::Waiters;
 use crate::log_scans::LogScans;
 use crate::losses::Losses;
 use crate::queue::Queues;
+use crate::sets::Merges;
 use crate::turns::Turns;
 use crate::watch::Watches;
 use crate::{Caller, Config};
@@ -81,6 +82,7 @@ pub(crate) struct State {
     pub(crate) hints: Hints,
     pub(crate) chains: Chains,
     pub(crate) additions: Additions,
+    pub(crate) merges: Merges,
 }
 
 /// A function that a task runs on the node between two events.

@@ -159,9 +159,9 @@ pub(crate) async fn run(task: Task, mut plan: Plan, contest: Contest) -> Done {
 impl Request<'_> {
     async fn serve(&mut self) -> Result<(), Failure> {
         let plan = self.plan;
-        // A beginning catches up by itself, but a direct merge has none.
+        // A beginning catches up by itself.
         let begins = matches!(plan.target, Target::New(_) | Target::Resumed);
-        if !plan.is_caught_up && (!begins || plan.may_merge_directly) {
+        if !plan.is_caught_up && !begins {
             Box::pin(self.task.catch_up(&plan.after)).await?;
         }
         if plan.is_fresh {
@@ -218,7 +218,9 @@ impl Request<'_> {
         let mut work = Work::new(&self.task, None);
         let results = work.take(&self.plan.steps).await?;
         if work.has_writes() {
-            let token = self.task.put(None, work.into_writes()).await?;
+            let mut writes = work.into_writes();
+            writes.extend(Box::pin(sets::segments_of_replaced(&self.task, &writes)).await);
+            let token = self.task.put(None, writes).await?;
             self.committed(token.as_ref());
         }
         self.reply.results = results;
@@ -240,13 +242,6 @@ impl Request<'_> {
     /// Serves a request that begins an attempt, in its turn.
     async fn begin(&mut self, wait: Duration) -> Result<(), Failure> {
         let plan = self.plan;
-        if let Some(merge) = sets::merges_in(&plan.steps).find(|_| plan.may_merge_directly)
-            && merge.take_directly(&self.task).await?
-        {
-            self.committed(None);
-            self.reply.results.push(Default::default());
-            return Ok(());
-        }
         let mut subjects = Vec::new();
         if let Some(id) = plan.once.chosen_id().filter(|_| !self.task.caller.is_read_only()) {
             subjects.push(Subject::Id(self.task.caller.stored_id(&name_of(id)?)?));
@@ -483,7 +478,8 @@ impl Request<'_> {
     }
 
     fn has_additions(&self, attempt: &Attempt) -> bool {
-        self.task.state().additions.has(&attempt.stored)
+        let state = self.task.state();
+        state.additions.has(&attempt.stored) || state.merges.has(&attempt.stored)
     }
 
     async fn step_and_end(&mut self, attempt: &Attempt) -> Result<(), Failure> {
@@ -516,7 +512,7 @@ impl Request<'_> {
                 self.reply.results.clear();
                 // Without the steps, a commit may only join one that is under way.
                 return match is_committing {
-                    true => self.commit(attempt, commit, &[]).await,
+                    true => self.commit(attempt, commit).await,
                     false => self.tell_outcome(attempt, failure).await,
                 };
             }
@@ -561,7 +557,7 @@ impl Request<'_> {
     async fn end(&mut self, attempt: &Attempt, is_new: bool) -> Result<(), Failure> {
         let plan = self.plan;
         match &plan.end {
-            End::Commit(commit) => self.commit(attempt, commit, &plan.steps).await,
+            End::Commit(commit) => self.commit(attempt, commit).await,
             End::Abort { keeps_open } => self.abort(attempt, *keeps_open).await,
             End::HandOn(Some(seal)) => Box::pin(self.seal(attempt, seal)).await,
             End::None | End::HandOn(None) => {
@@ -598,26 +594,20 @@ impl Request<'_> {
         self.contest.before_commit(&self.task, self.plan, attempt).await;
     }
 
-    /// Commits an attempt together with the merges among `steps`.
-    async fn commit(
-        &mut self,
-        attempt: &Attempt,
-        commit: &Commit,
-        steps: &[Step],
-    ) -> Result<(), Failure> {
+    async fn commit(&mut self, attempt: &Attempt, commit: &Commit) -> Result<(), Failure> {
         self.before_commit(attempt).await;
         // The node adds a higher level by itself, but it cannot take the default back.
         let level = match self.plan.level.is_named {
             true => self.plan.level.asked,
             false => self.level_of(attempt).await,
         };
-        let added = self.task.state().additions.take(&attempt.stored);
-        let merges: Vec<_> = sets::merges_in(steps).collect();
-        let verdict = if added.is_none() && merges.is_empty() {
-            self.task.commit(attempt, commit, level).await?
-        } else {
-            let added = added.unwrap_or_default();
-            Box::pin(additions::commit(&self.task, attempt, commit, level, added, &merges)).await?
+        Box::pin(sets::end_segments(&self.task, &attempt.stored)).await;
+        let is_one_merge = self.plan.is_whole() && matches!(self.plan.steps[..], [Step::Merge(_)]);
+        let verdict = match additions::Deferred::take(&self.task, &attempt.stored, is_one_merge) {
+            Some(deferred) => {
+                Box::pin(additions::commit(&self.task, attempt, commit, level, deferred)).await?
+            }
+            None => self.task.commit(attempt, commit, level).await?,
         };
         if let Verdict::Aborted(failure) = &verdict {
             self.contest.note_failure(&self.task, attempt, failure);

@@ -150,6 +150,25 @@ impl Node {
         self.parts.transactions.attempts.has_room_for_all(txn, writes)
     }
 
+    /// Whether an attempt has put or deleted a key on this node.
+    pub fn has_written(&self, txn: &AttemptId, key: &Key) -> bool {
+        let attempt = self.parts.transactions.attempts.get(txn);
+        attempt.is_some_and(|attempt| attempt.writes.get(key).is_some())
+    }
+
+    /// The wanted keys among those that an attempt has deleted on this node.
+    pub fn deleted_keys(&self, txn: &AttemptId, is_wanted: fn(&Key) -> bool) -> Vec<Key> {
+        let Some(attempt) = self.parts.transactions.attempts.get(txn) else { return Vec::new() };
+        let is_deleted =
+            |key: &Key| attempt.writes.get(key).is_some_and(|write| write.expires == Timestamp(0));
+        attempt.writes.keys().filter(|key| is_wanted(key) && is_deleted(key)).cloned().collect()
+    }
+
+    /// Whether the node knows a commit that has put or deleted a key.
+    pub fn has_version(&self, key: &Key) -> bool {
+        !self.parts.transactions.replication.index().known(key).versions.is_empty()
+    }
+
     /// Whether a key has a value, in the writes of an attempt or else in its newest version. `None` if only the store knows.
     pub fn has_value(&self, now: Now, txn: Option<&AttemptId>, key: &Key) -> Option<bool> {
         let (transactions, at) = (&self.parts.transactions, Timestamp(now.wall_ns));

@@ -10,7 +10,9 @@ use aft_core::reserved::{ACKNOWLEDGED, GROUPS, MESSAGES, RESULTS, prefix_of};
 use aft_core::{Commit, Key, Timestamp, WrittenKey};
 use aft_storage::ready::{is_moved_message, tag};
 
-/// The largest record that the sidecar may add to a commit that passes, such as the result of its transaction.
+/// The prefix of the records that the scheduler adds to the commit of a call.
+const CLOUDBURST: &str = "_aft.cloudburst/";
+/// The largest record that the sidecar may add to a commit that passes, such as the result or the future of its transaction.
 const RECORD_BYTES_MAX: usize = 1_024;
 
 /// Whether a commit only deletes keys, or works messages off.
@@ -19,7 +21,7 @@ pub(super) fn admits(commit: &Commit, values: &[Bytes]) -> bool {
         written.expires == Timestamp(0) || is_written_by_consumers(&written.key)
     };
     let is_small_record = |written: &WrittenKey, value: &Bytes| {
-        prefix_of(written.key.as_str()) == Some(RESULTS) && value.len() <= RECORD_BYTES_MAX
+        is_record_of_call(&written.key) && value.len() <= RECORD_BYTES_MAX
     };
     let mut writes = commit.keys.iter().zip(values);
     writes.all(|(written, value)| makes_room(written) || is_small_record(written, value))
@@ -28,7 +30,15 @@ pub(super) fn admits(commit: &Commit, values: &[Bytes]) -> bool {
 
 /// Whether a key may get its first claim. A commit that is admitted may write any of the sidecar's keys but a new message.
 pub(super) fn admits_claim(key: &Key) -> bool {
-    prefix_of(key.as_str()).is_some_and(|prefix| prefix != MESSAGES || is_moved(key))
+    is_record_of_call(key)
+        || prefix_of(key.as_str()).is_some_and(|prefix| prefix != MESSAGES || is_moved(key))
+}
+
+/// What a transaction or a call of Cloudburst stores about itself, beside the writes of its functions.
+fn is_record_of_call(key: &Key) -> bool {
+    matches!(prefix_of(key.as_str()), Some(RESULTS | CLOUDBURST))
+        || key.is_future()
+        || key.is_expiring_future()
 }
 
 fn is_written_by_consumers(key: &Key) -> bool {

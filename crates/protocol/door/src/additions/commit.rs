@@ -1,5 +1,5 @@
 //! Commits an attempt with its additions: reads the newest values, adds, and does so again after a conflict on these keys.
-//! The record of a set is such a sum, too.
+//! The head of a set is such a sum, too.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use super::precedence::Precedence;
 use super::{Addition, OUT_OF_RANGE};
 use crate::attempt::{Attempt, Verdict};
 use crate::plan::Commit;
-use crate::sets::{self, MEMBER_EXISTS, Merge, Union};
+use crate::sets::{self, BySet, MEMBER_EXISTS, OTHER_KIND, Publication, Unions};
 use crate::task::Task;
 use crate::turns::{Subject, Turn};
 use aft_api::v1::Failure;
@@ -24,18 +24,40 @@ const STARVES_AFTER: Duration = Duration::from_millis(250);
 /// How long favoured work waits for a turn. The holder may have got the turn before the precedence began, and wait for that work.
 const FAVOURED_WAIT_MAX: Duration = Duration::from_millis(10);
 
-type Sum = (Key, NewValue, SumBase);
+/// The segments of a set have no base, since the guard of their head covers them.
+type Sum = (Key, NewValue, Option<SumBase>);
 
-/// The writes that follow from the newest values of their keys, which the transaction has not read.
-struct Blind<'a> {
+/// What an attempt has left for its commit.
+pub(crate) struct Deferred {
     additions: Vec<(Key, Addition)>,
-    unions: Vec<Union<'a>>,
+    merges: BySet,
+    publication: Publication,
 }
 
-impl Blind<'_> {
+impl Deferred {
+    /// `None` if the attempt has only writes. `is_one_merge`: the transaction has no other step.
+    pub(crate) fn take(task: &Task, txn: &AttemptId, is_one_merge: bool) -> Option<Self> {
+        let additions = task.state().additions.take(txn);
+        let merges = task.state().merges.take(txn);
+        if additions.is_none() && merges.is_none() {
+            return None;
+        }
+        let merges = merges.unwrap_or_default();
+        let publication = Publication::of(task, &merges, is_one_merge);
+        Some(Self { additions: additions.unwrap_or_default(), merges, publication })
+    }
+}
+
+/// The writes that follow from the newest values of their keys, which the transaction has not read.
+struct Blind {
+    additions: Vec<(Key, Addition)>,
+    unions: Unions,
+}
+
+impl Blind {
     fn keys(&self) -> Vec<Key> {
         let mut keys = keys_of(&self.additions);
-        keys.extend(self.unions.iter().map(|union| union.key().clone()));
+        keys.extend(self.unions.heads());
         keys
     }
 }
@@ -46,9 +68,9 @@ pub(crate) async fn commit(
     attempt: &Attempt,
     commit: &Commit,
     isolation: Isolation,
-    additions: Vec<(Key, Addition)>,
-    merges: &[&Merge],
+    deferred: Deferred,
 ) -> Result<Verdict, Failure> {
+    let Deferred { additions, merges, publication } = deferred;
     let txn = attempt.stored.clone();
     let reads = task.consult(move |_, node| node.reads_to_check(&txn)).await;
     match (commit_with_sums(task, attempt, commit, isolation, additions, merges).await?, reads) {
@@ -56,6 +78,13 @@ pub(crate) async fn commit(
         (Verdict::Aborted(refusal), Some(reads)) if rests_on_value(&refusal) => {
             let confirmed = task.with_new_deadline().confirm_all(&guarded(reads, isolation)).await;
             Ok(Verdict::Aborted(confirmed.err().unwrap_or(refusal)))
+        }
+        // Another attempt of the id may have committed other members.
+        (Verdict::Committed(Some(token)), _) if token.attempt == attempt.stored => {
+            if task.now().elapsed < last_round_at(task) {
+                publication.publish(&task.with_new_deadline()).await;
+            }
+            Ok(Verdict::Committed(Some(token)))
         }
         (verdict, _) => Ok(verdict),
     }
@@ -79,7 +108,7 @@ async fn commit_with_sums(
     commit: &Commit,
     isolation: Isolation,
     additions: Vec<(Key, Addition)>,
-    merges: &[&Merge],
+    merges: BySet,
 ) -> Result<Verdict, Failure> {
     let txn = attempt.stored.clone();
     let parted = task.consult(move |_, node| {
@@ -89,14 +118,17 @@ async fn commit_with_sums(
     if let Err(failure) = add_to_reads(&task.with_new_deadline(), &attempt.stored, &touched).await {
         return give_up(task, attempt, failure).await;
     }
-    let blind = match sets::prepare(&task.with_new_deadline(), &attempt.stored, merges).await {
-        Ok(unions) => Blind { additions, unions },
-        Err(failure) => return give_up(task, attempt, failure).await,
-    };
+    let counters = keys_of(&additions);
+    let mut blind =
+        match sets::prepare(&task.with_new_deadline(), &attempt.stored, merges, &counters).await {
+            Ok(unions) => Blind { additions, unions },
+            Err(failure) => return give_up(task, attempt, failure).await,
+        };
     let turn = take_turn(task, &attempt.stored, blind.keys()).await;
     let yields_until = task.asked_at + task.shared.node.outcome_timeout / 3;
     let mut precedence = Precedence::new(yields_until);
-    let verdict = commit_in_rounds(task, attempt, commit, isolation, &blind, &mut precedence).await;
+    let verdict =
+        commit_in_rounds(task, attempt, commit, isolation, &mut blind, &mut precedence).await;
     // A late release could make the answer miss its deadline, and the request expires anyway.
     if task.now().elapsed < last_round_at(task) {
         precedence.release(task).await;
@@ -123,6 +155,9 @@ async fn take_turn(task: &Task, txn: &AttemptId, keys: Vec<Key>) -> Option<Turn>
 
 /// Turns the additions of an attempt into ordinary increments, because only its writes can move to another node.
 pub(crate) async fn apply_now(task: &Task, txn: &AttemptId) -> Result<(), Failure> {
+    if task.state().merges.has(txn) {
+        return Err(sets::on_several_nodes());
+    }
     let Some(additions) = task.state().additions.take(txn) else { return Ok(()) };
     // After a failure, the node still expects the sums, and so commits nothing.
     add_to_reads(task, txn, &additions).await?;
@@ -164,7 +199,7 @@ async fn commit_in_rounds(
     attempt: &Attempt,
     commit: &Commit,
     isolation: Isolation,
-    blind: &Blind<'_>,
+    blind: &mut Blind,
     precedence: &mut Precedence,
 ) -> Result<Verdict, Failure> {
     let starves_at = task.now().elapsed + STARVES_AFTER;
@@ -208,15 +243,15 @@ async fn pause(task: &Task, round_time: Duration, conflicts: u32) {
 async fn set_sums(
     task: &Task,
     txn: &AttemptId,
-    blind: &Blind<'_>,
+    blind: &mut Blind,
     precedence: &mut Precedence,
     is_first_round: bool,
 ) -> Result<(), Failure> {
-    let sums = match newest_sums(task, blind, precedence).await {
+    let sums = match newest_sums(task, blind, precedence, is_first_round).await {
         // No guard checks a refusal, so it must rest on the store's newest values.
         Err(failure) if task.may_lag() && rests_on_value(&failure) => {
             task.with_new_deadline().refresh().await?;
-            newest_sums(task, blind, precedence).await?
+            newest_sums(task, blind, precedence, is_first_round).await?
         }
         sums => sums?,
     };
@@ -231,23 +266,27 @@ async fn set_sums(
 }
 
 fn rests_on_value(failure: &Failure) -> bool {
-    [OUT_OF_RANGE, MEMBER_EXISTS, "not_a_number", "amount"].contains(&failure.reason.as_str())
+    [OUT_OF_RANGE, MEMBER_EXISTS, OTHER_KIND, "not_a_number", "amount"]
+        .contains(&failure.reason.as_str())
 }
 
 /// Reads outside of the transaction: its earlier reads could otherwise force an old version in each round.
 async fn newest_sums(
     task: &Task,
-    blind: &Blind<'_>,
+    blind: &mut Blind,
     precedence: &mut Precedence,
+    is_first_round: bool,
 ) -> Result<Vec<Sum>, Failure> {
     let mut reads = precedence.read(task, blind.keys()).await?.into_iter();
     let mut sums = Vec::new();
     for ((key, addition), read) in blind.additions.iter().zip(&mut reads) {
-        sums.push((key.clone(), addition.bounded_sum(key, &read)?, base_of(read)));
+        sums.push((key.clone(), addition.bounded_sum(key, &read)?, Some(base_of(read))));
     }
-    for (union, read) in blind.unions.iter().zip(reads) {
-        let record = union.after(&task.with_new_deadline(), &read).await?;
-        sums.push((union.key().clone(), record, base_of(read)));
+    let bases: Vec<_> = reads.collect();
+    let successors = blind.unions.after(&task.with_new_deadline(), &bases, is_first_round).await?;
+    for ((key, base), next) in blind.unions.heads().into_iter().zip(bases).zip(successors) {
+        sums.push((key, next.head, Some(base_of(base))));
+        sums.extend(next.segments.into_iter().map(|(key, value)| (key, value, None)));
     }
     Ok(sums)
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::foreign;
 use crate::records::{AttemptName, Contents, ForeignRead, ListedRange, ReadCommit, SessionCommit};
+use crate::sets::MEMBER_BYTES;
 use aft_api::v1::Failure;
 use aft_core::{
     AttemptId, Commit, ForeignPin, Key, KeyRange, Pinned, Timestamp, TransactionId, Version,
@@ -230,11 +231,18 @@ impl Contents {
             self.read_keys().count() + others + writers + self.parents.len() + self.side_keys.len();
         let messages = self.writes.len()
             + self.additions.len()
+            + self.merges.len()
             + self.commits.len()
             + self.listed.len()
             + self.session.len()
             + self.side_commits.len();
-        2 * size_of::<Self>() + self.encoded_len() + keys * KEY_BYTES + messages * MESSAGE_BYTES
+        let members: usize =
+            self.merges.iter().map(|merge| merge.members.len() + merge.claims.len()).sum();
+        2 * size_of::<Self>()
+            + self.encoded_len()
+            + members * MEMBER_BYTES
+            + keys * KEY_BYTES
+            + messages * MESSAGE_BYTES
     }
 }
 

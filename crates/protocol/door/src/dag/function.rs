@@ -12,7 +12,7 @@ use super::lineage::Lineage;
 use super::loading::Loader;
 use super::opening::{Header, Opened, Tokens, of_two_transactions};
 use super::overlaps;
-use super::record::{Ended, Increments, Record};
+use super::record::{Deferred, Ended, Increments, Record};
 use super::role::Kind;
 use super::{
     late_commits, logged, own_commits, read_commits, reads, side_commits, staging, writes,
@@ -23,6 +23,7 @@ use crate::failure::refused;
 use crate::level::Level;
 use crate::plan::{End, Plan, Target};
 use crate::records::{Bundle, Staged, Way};
+use crate::sets::{self, Merge};
 use crate::steps::Step;
 use crate::task::{Task, failure_in};
 use aft_api::v1::{self, Failure, Warning};
@@ -65,6 +66,7 @@ struct Inheritance {
     writes: Vec<(Key, Write)>,
     staged: Vec<(Key, (Staged, Timestamp))>,
     additions: Vec<(Key, Addition)>,
+    merges: Vec<Merge>,
 }
 
 impl Inheritance {
@@ -80,6 +82,9 @@ impl Inheritance {
                         all.writes.push((key.clone(), Write { value: changed.value(), expires }))
                     }
                 }
+            }
+            for message in changed.merges {
+                all.merges.push(Merge::new(key.clone(), message)?);
             }
             all.additions.extend(changed.addition.map(|addition| (key, addition)));
         }
@@ -253,8 +258,7 @@ impl Function {
         });
         // The commit of an earlier copy of the request is under way.
         let Some(packed) = packed.await else { return Ok(()) };
-        let additions = task.state().additions.own(txn);
-        let own = self.record(task, packed, additions)?;
+        let own = self.record(task, packed, Deferred::of(task, txn))?;
         let contents = self.lineage().contents().cloned().chain([own.contents]).collect();
         let mut loader = Loader::new(task);
         loader.add_token(Bundle { contents, ..Bundle::default() })?;
@@ -273,10 +277,10 @@ impl Function {
         &self,
         task: &Task,
         packed: Packed,
-        additions: Vec<v1::Accumulate>,
+        deferred: Deferred,
     ) -> Result<Record, Failure> {
         let progress = self.progress.lock();
-        let run = Ended { role: self.role.as_deref(), increments: &progress.increments, additions };
+        let run = Ended { role: self.role.as_deref(), increments: &progress.increments, deferred };
         Record::new(task, &progress.lineage, run, packed)
     }
 
@@ -292,7 +296,8 @@ impl Function {
             return Ok(());
         }
         let lists = plan.steps.iter().any(|step| matches!(step, Step::Scan(_)));
-        let read: Vec<_> = plan.steps.iter().flat_map(Step::read_keys).cloned().collect();
+        let mut read: Vec<_> = plan.steps.iter().flat_map(Step::read_keys).cloned().collect();
+        read.extend(plan.steps.iter().flat_map(Step::read_heads));
         let mut newest: Vec<_> = plan.steps.iter().flat_map(Step::updated_keys).cloned().collect();
         newest.extend(read.iter().filter(|_| plan.is_fresh).cloned());
         let beside = self.keys_beside(task, plan).await;
@@ -384,7 +389,10 @@ async fn unpack(
     let unpacking = Box::new(Unpacking { writes: inheritance.writes, ..unpacking });
     let asked = TokenRequest::Unpack { txn: txn.clone(), unpacking };
     match task.ask(|request_id| Event::Token { request_id, asked }).await? {
-        ClientReply::Continued => additions::inherit(task, txn, inheritance.additions).await,
+        ClientReply::Continued => {
+            additions::inherit(task, txn, inheritance.additions).await?;
+            sets::inherit(task, txn, inheritance.merges).await
+        }
         other => Err(failure_in(other)),
     }
 }

@@ -11,8 +11,9 @@ use super::{contents, cycles};
 use crate::failure::refused;
 use aft_api::v1::{Failure, Warning};
 use aft_api::{ErrorCode, reserved};
-use aft_core::abbreviated;
+use aft_core::{Key, abbreviated};
 use aft_node::{Isolation, Refusal};
+use aft_storage::sets;
 
 const PARALLEL_WRITES: &str = "parallel_writes";
 const NEEDS_ROW: &str = "needs_row";
@@ -28,6 +29,7 @@ pub(super) enum Effect {
     Put,
     Increment,
     Addition,
+    Merge,
 }
 
 /// The runs that have used a written key, in order.
@@ -138,6 +140,9 @@ pub(super) fn outdated_updates(lineage: &Lineage) -> Vec<(&str, usize)> {
                 .own_writes()
                 .filter_map(|written| passed_over.remove_entry(written.key.as_str())),
         );
+        let heads =
+            contents.merges.iter().filter_map(|merge| sets::head_of(&Key::parse(&merge.key).ok()?));
+        updates.extend(heads.filter_map(|head| passed_over.remove_entry(head.as_str())));
     }
     updates
 }
@@ -174,10 +179,12 @@ fn uses_of(lineage: &Lineage) -> BTreeMap<&str, Uses> {
             let effect = contents.increment_in(written).map_or(Effect::Put, |_| Effect::Increment);
             all.entry(&written.key).or_default().writers.push((run, effect));
         }
-        for addition in &contents.additions {
-            let writers = &mut all.entry(&addition.key).or_default().writers;
+        let added = contents.additions.iter().map(|addition| (&addition.key, Effect::Addition));
+        let merged = contents.merges.iter().map(|merge| (&merge.key, Effect::Merge));
+        for (key, effect) in added.chain(merged) {
+            let writers = &mut all.entry(key).or_default().writers;
             if writers.last().is_none_or(|(last, _)| *last != run) {
-                writers.push((run, Effect::Addition));
+                writers.push((run, effect));
             }
         }
     }
@@ -187,6 +194,8 @@ fn uses_of(lineage: &Lineage) -> BTreeMap<&str, Uses> {
         // A scan shows no key of the sidecar.
         let listed: Vec<_> = listed.filter(|key| reserved::prefix_of(key).is_none()).collect();
         for key in contents.read_keys().chain(listed) {
+            // A get of a set reads its head.
+            let key = sets::set_of_head(key).unwrap_or(key);
             all.get_mut(key).into_iter().for_each(|uses| uses.note_reader(run));
         }
     }
@@ -301,7 +310,13 @@ impl Judge<'_> {
                     self.readers_beside(left, right).chain(self.readers_beside(right, left));
                 readers.next().map(|_| (Sanction::for_fault(kind), Harm::WrongSum))
             }
-            (Effect::Addition, _) | (_, Effect::Addition) => {
+            // Merges commute, too. If only one branch has read the set, it counts as the earlier one.
+            (Effect::Merge, Effect::Merge) => {
+                let has_read = |own, other| self.readers_beside(own, other).next().is_some();
+                (has_read(left, right) && has_read(right, left))
+                    .then(|| (Sanction::for_fault(kind), Harm::LostUpdate))
+            }
+            (Effect::Addition | Effect::Merge, _) | (_, Effect::Addition | Effect::Merge) => {
                 Some((Sanction::for_fault(kind), Harm::LostUpdate))
             }
             // A put beside an increment is a fault of the program, also in a plan.

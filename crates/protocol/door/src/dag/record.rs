@@ -14,7 +14,7 @@ use crate::records::{Contents, ReadCommit, Writer, Written};
 use crate::task::Task;
 use aft_api::reserved;
 use aft_api::v1::{self, Failure};
-use aft_core::Key;
+use aft_core::{AttemptId, Key};
 use aft_node::{Packed, PackedReads};
 
 /// All tokens of a try come from one run of its first function, so that run needs no random number.
@@ -27,7 +27,20 @@ pub(super) type Increments = BTreeMap<Key, Option<IBig>>;
 pub(super) struct Ended<'a> {
     pub(super) role: Option<&'a v1::Function>,
     pub(super) increments: &'a Increments,
-    pub(super) additions: Vec<v1::Accumulate>,
+    pub(super) deferred: Deferred,
+}
+
+/// What the run has left for the commit.
+pub(super) struct Deferred {
+    additions: Vec<v1::Accumulate>,
+    merges: Vec<v1::Merge>,
+}
+
+impl Deferred {
+    pub(super) fn of(task: &Task, txn: &AttemptId) -> Self {
+        let state = task.state();
+        Self { additions: state.additions.own(txn), merges: state.merges.own(txn) }
+    }
 }
 
 pub(super) struct Record {
@@ -71,7 +84,8 @@ impl Record {
             read_again: texts(&shown.stored),
             passed_over: texts(&packed.passed_over),
             guarded: texts(packed.demands.guarded.iter().filter(|key| !is_guarded_earlier(key))),
-            additions: run.additions,
+            additions: run.deferred.additions,
+            merges: run.deferred.merges,
             ..Contents::of(&reads)
         };
         // The node of the next function probably knows the commit, unless that node follows no log.

@@ -6,7 +6,7 @@ use super::envelope::Envelope;
 use super::layout::Layout;
 use super::lineage::Lineage;
 use super::opening::Header;
-use super::record::{Ended, Increments, Record};
+use super::record::{Deferred, Ended, Increments, Record};
 use super::role::Kind;
 use super::secrets::{OVERHEAD_BYTES, Secret};
 use super::{Function, notes, side_commits};
@@ -71,8 +71,8 @@ pub(crate) async fn seal(
         }
         None => AbortNote::default(),
     };
-    // The door forgets the additions at the end of the attempt.
-    let additions = task.state().additions.own(&attempt.stored);
+    // The door forgets additions and merges at the end of the attempt.
+    let deferred = Deferred::of(task, &attempt.stored);
     let packed = pack(task, attempt, first).await?;
     let session = further_session(plan, function);
     let beside = plan.side_commits.iter().flat_map(|side_commits| &side_commits.session.tokens);
@@ -102,11 +102,11 @@ pub(crate) async fn seal(
     };
     let demands = demands_of(plan, function, &packed);
     let mut record = match function {
-        Some(function) => function.record(task, packed, additions)?,
+        Some(function) => function.record(task, packed, deferred)?,
         None => Record::new(
             task,
             &Lineage::default(),
-            Ended { role, increments: &Increments::new(), additions },
+            Ended { role, increments: &Increments::new(), deferred },
             packed,
         )?,
     };

@@ -1,4 +1,4 @@
-//! Applies the writes and additions of all runs, in the order of their lineage.
+//! Applies the writes, additions and merges of all runs, in the order of their lineage.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::lineage::Lineage;
 use crate::additions::Addition;
 use crate::counter::number;
 use crate::records::{Contents, Written};
-use aft_api::v1::Failure;
+use aft_api::v1::{self, Failure};
 use aft_core::{Key, Timestamp, Write};
 
 impl Written {
@@ -49,6 +49,8 @@ pub(super) struct Changed<'a> {
     counter: Option<Bytes>,
     /// The additions since the last write.
     pub(super) addition: Option<Addition>,
+    /// The merges since the last write.
+    pub(super) merges: Vec<&'a v1::Merge>,
 }
 
 impl<'a> Changed<'a> {
@@ -73,6 +75,7 @@ impl<'a> Changed<'a> {
         };
         self.counter = Some(sum().unwrap_or_else(|| written.value.clone()));
         self.written = Some(written);
+        self.merges.clear();
         self.addition = addition.and_then(Addition::only_bounds);
     }
 }
@@ -93,6 +96,9 @@ pub(super) fn apply(
         for message in &contents.additions {
             let changed = all.entry(&message.key).or_default();
             changed.addition = Some(Addition::of(message)?.after(changed.addition.take()));
+        }
+        for message in &contents.merges {
+            all.entry(&message.key).or_default().merges.push(message);
         }
     }
     Ok(all)

@@ -323,6 +323,9 @@ pub struct Contents {
     /// The keys of those that do. Later runs read their newest versions.
     #[prost(string, repeated, tag = "23")]
     pub side_keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// They follow the run's writes.
+    #[prost(message, repeated, tag = "24")]
+    pub merges: ::prost::alloc::vec::Vec<::aft_api::v1::Merge>,
 }
 /// Why a try was aborted: the value of `_aft.results/.tokens/aborted/ID`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

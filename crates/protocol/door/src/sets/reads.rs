@@ -1,61 +1,198 @@
-//! Shows sets to a get. Only the guard of a set joins the read set, so each get has the newest members.
+//! Shows sets to a get. The head of a set joins the read set, and its version decides which members the get shows.
 
-use super::{Home, PlainSets, has_records, record_in};
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::plain::{self, Surplus};
+use super::segments::{Head, Segments};
+use super::{conflict, has_guards, has_sets};
 use crate::steps::Work;
+use crate::task::Task;
+use aft_api::ErrorCode;
 use aft_api::v1::Failure;
-use aft_core::{Key, Version};
+use aft_core::Key;
 use aft_node::{ReadValue, ValueSource};
-use aft_storage::LatticeType;
-use aft_storage::sets::{self, SetKeys};
+use aft_storage::{LatticeType, sets};
 
 /// The reason for which the node refuses a transaction's read of a plain set.
 const OTHER_LATTICE: &str = "other_lattice";
 
+/// A key of a get that may have a stored set.
+struct Candidate {
+    /// The position among the keys of the get.
+    place: usize,
+    head: Key,
+}
+
 /// Reads keys, of which any may have a set.
 pub(crate) async fn read(work: &mut Work<'_>, keys: Vec<Key>) -> Result<Vec<ReadValue>, Failure> {
-    let mut reads = read_with_lattices(work, &keys).await?;
-    let task = work.task;
-    if !has_records(task) {
-        return Ok(reads);
-    }
-    let candidates = keys.iter().zip(&mut reads).filter(|(_, read)| may_be_set(read));
-    let (found, names): (Vec<_>, Vec<_>) =
-        candidates.filter_map(|(key, read)| Some(((key, read), SetKeys::of(key)?))).unzip();
-    if found.is_empty() {
-        return Ok(reads);
-    }
-    let mut recorded = Vec::new();
-    for ((key, read), record) in found.into_iter().zip(read_records(work, &names).await?) {
-        let Some(record) = record_in(&record)? else { continue };
-        recorded.push((key, Home::of(task, read), read, record));
-    }
-    // The plain key comes after the record, because a member leaves the record only when the plain key has it.
-    let in_plain_keys = recorded.iter().filter(|(_, home, ..)| *home == Home::PlainKey);
-    let plain =
-        PlainSets::read(task, in_plain_keys.map(|&(key, ..)| key.clone()).collect()).await?;
-    for (key, home, read, record) in recorded {
-        let lattice = record.lattice();
-        let mut members = match home {
-            Home::PlainKey => plain.members(key, lattice)?,
-            Home::Record => Default::default(),
-        };
-        members.extend(record.members);
-        // Anna shows an empty set as missing, and so do all stores.
-        if !members.is_empty() {
-            *read = ReadValue::new(Some(sets::payload_of(members)), ValueSource::Lattice(lattice));
+    loop {
+        match read_stored(work, &keys).await {
+            // A get without an attempt is bound to no head, so it can take the newer one.
+            Err(failure)
+                if failure.error_code() == ErrorCode::Conflict
+                    && work.txn.is_none()
+                    && work.task.has_time() => {}
+            reads => return with_own_members(work, &keys, reads?),
         }
     }
+}
+
+async fn read_stored(work: &mut Work<'_>, keys: &[Key]) -> Result<Vec<ReadValue>, Failure> {
+    let task = work.task;
+    let mut reads = read_with_lattices(work, keys).await?;
+    let mut candidates = candidates_in(keys, &reads);
+    if candidates.is_empty() || !has_sets(&task.shared.node) {
+        return Ok(reads);
+    }
+    let head_keys: Vec<_> = candidates.iter().map(|candidate| candidate.head.clone()).collect();
+    // Without isolation levels, a head has only the members of one commit, which are about to reach Anna's set.
+    let txn = work.txn.filter(|_| has_guards(&task.shared.node));
+    let mut heads = match txn {
+        Some(_) => heads_in(&candidates, &work.read(head_keys).await?)?,
+        None => Head::newest(task, head_keys).await?,
+    };
+    // Without an attempt, only the keys of one get of the node fit together.
+    if work.txn.is_none() && keys.len() > 1 && heads.iter().any(|head| head.record.is_some()) {
+        (reads, heads) = read_together(task, keys).await?;
+        candidates = candidates_in(keys, &reads);
+    }
+    let segments = Segments::of(task, txn, &heads).await?;
+    look_up_missing(task, keys, &mut reads, &candidates, &heads).await?;
+    show(task, keys, &mut reads, &candidates, &heads, &segments).await?;
     Ok(reads)
 }
 
+fn candidates_in(keys: &[Key], reads: &[ReadValue]) -> Vec<Candidate> {
+    let is_stored = |read: &ReadValue| may_be_set(read) && read.source != ValueSource::OwnWrite;
+    let places = (0..keys.len()).filter(|place| is_stored(&reads[*place]));
+    places
+        .filter_map(|place| Some(Candidate { place, head: sets::head_of(&keys[place])? }))
+        .collect()
+}
+
 fn may_be_set(read: &ReadValue) -> bool {
+    read.value.is_none() || lattice_in(read).is_some()
+}
+
+fn lattice_in(read: &ReadValue) -> Option<LatticeType> {
     match read.source {
-        ValueSource::Lattice(lattice) => {
-            matches!(lattice, LatticeType::Set | LatticeType::OrderedSet)
-        }
-        ValueSource::OwnWrite => false,
-        _ => read.value.is_none(),
+        ValueSource::Lattice(kind @ (LatticeType::Set | LatticeType::OrderedSet)) => Some(kind),
+        _ => None,
     }
+}
+
+fn heads_in(candidates: &[Candidate], reads: &[ReadValue]) -> Result<Vec<Head>, Failure> {
+    candidates.iter().zip(reads).map(|(set, read)| Head::of(set.head.clone(), read)).collect()
+}
+
+/// Reads keys and all their heads in one get. Returns only the heads of the candidates.
+async fn read_together(task: &Task, keys: &[Key]) -> Result<(Vec<ReadValue>, Vec<Head>), Failure> {
+    let with_heads: Vec<_> = keys.iter().map(sets::head_of).collect();
+    let wanted = keys.iter().chain(with_heads.iter().flatten()).cloned().collect();
+    let mut reads = task.get(None, wanted).await?;
+    let mut found = reads.split_off(keys.len()).into_iter();
+    let by_place: Vec<_> =
+        with_heads.iter().map(|head| head.as_ref().and_then(|_| found.next())).collect();
+    let candidates = candidates_in(keys, &reads);
+    let found: Vec<_> = candidates.iter().filter_map(|set| by_place[set.place].clone()).collect();
+    Ok((reads, heads_in(&candidates, &found)?))
+}
+
+/// A head proves that Anna has a set, or is about to. But the node may remember that the key was missing a moment ago.
+async fn look_up_missing(
+    task: &Task,
+    keys: &[Key],
+    reads: &mut [ReadValue],
+    candidates: &[Candidate],
+    heads: &[Head],
+) -> Result<(), Failure> {
+    let mut places = Vec::new();
+    for (Candidate { place, .. }, head) in candidates.iter().zip(heads) {
+        let is_missing = reads[*place].source == ValueSource::Nothing;
+        if task.shared.node.plain_keys && is_missing && head.record.is_some() {
+            places.push(*place);
+        }
+    }
+    let wanted = places.iter().map(|place| keys[*place].clone()).collect();
+    for (place, found) in places.into_iter().zip(plain::look_up(task, wanted).await?) {
+        if let Some(read) = found {
+            reads[place] = read;
+        }
+    }
+    Ok(())
+}
+
+/// The members of a set while a get collects them.
+struct Shown {
+    place: usize,
+    head: Key,
+    lattice: LatticeType,
+    committed: BTreeSet<Bytes>,
+    /// The other members of Anna's set.
+    surplus: BTreeSet<Bytes>,
+}
+
+/// Replaces the reads of the candidates by their sets.
+async fn show(
+    task: &Task,
+    keys: &[Key],
+    reads: &mut [ReadValue],
+    candidates: &[Candidate],
+    heads: &[Head],
+    segments: &Segments,
+) -> Result<(), Failure> {
+    let mut shown = Vec::new();
+    for (&Candidate { place, .. }, head) in candidates.iter().zip(heads) {
+        let read = &reads[place];
+        // Without isolation levels, a deleted set stays so, even if its deleter had not heard of the head.
+        if !has_guards(&task.shared.node) && !plain::counts(read) {
+            continue;
+        }
+        let of_head = head.record.as_ref().map(|record| record.lattice());
+        let Some(lattice) = of_head.or_else(|| lattice_in(read)) else { continue };
+        let committed: BTreeSet<_> =
+            segments.members_of(head, plain::counts(read)).cloned().collect();
+        let surplus = &plain::members_in(read, lattice)? - &committed;
+        shown.push(Shown { place, head: head.key.clone(), lattice, committed, surplus });
+    }
+    let mut doubtful = Vec::new();
+    for set in shown.iter_mut().filter(|set| !set.surplus.is_empty()) {
+        let key = keys[set.place].clone();
+        doubtful.push(Surplus { key, head: set.head.clone(), members: &mut set.surplus });
+    }
+    plain::keep_foreign(task, doubtful).await?;
+    for Shown { place, lattice, mut committed, mut surplus, .. } in shown {
+        committed.append(&mut surplus);
+        reads[place] = read_of(committed, lattice);
+    }
+    Ok(())
+}
+
+/// Anna shows an empty set as missing, and so do all stores.
+fn read_of(members: BTreeSet<Bytes>, lattice: LatticeType) -> ReadValue {
+    if members.is_empty() {
+        return ReadValue::new(None, ValueSource::Nothing);
+    }
+    ReadValue::new(Some(sets::payload_of(members)), ValueSource::Lattice(lattice))
+}
+
+fn with_own_members(
+    work: &Work<'_>,
+    keys: &[Key],
+    mut reads: Vec<ReadValue>,
+) -> Result<Vec<ReadValue>, Failure> {
+    let Some(txn) = work.txn else { return Ok(reads) };
+    for (key, read) in keys.iter().zip(&mut reads).filter(|(_, read)| may_be_set(read)) {
+        let merges = work.merges.merges_into(work.task, txn, key);
+        let Some(first) = merges.first() else { continue };
+        let lattice = lattice_in(read).unwrap_or(sets::lattice_of(first.is_ordered));
+        let mut members = plain::members_in(read, lattice)?;
+        members.extend(merges.iter().flat_map(|merge| merge.added()).cloned());
+        *read = read_of(members, lattice);
+    }
+    Ok(reads)
 }
 
 /// Reads the lattices that the store merges outside of the transaction, and all other keys inside of it.
@@ -70,46 +207,35 @@ async fn read_with_lattices(work: &mut Work<'_>, keys: &[Key]) -> Result<Vec<Rea
                 let mut reads = reads.into_iter();
                 return Ok(lattices
                     .into_iter()
-                    .filter_map(|one| one.or_else(|| reads.next()))
+                    .filter_map(|lattice| lattice.or_else(|| reads.next()))
                     .collect());
             }
             Err(failure) if failure.reason == OTHER_LATTICE => failure,
             Err(failure) => return Err(failure),
         };
         let outside = work.task.get(None, others.clone()).await?;
+        let is_written = written_among(work, others.clone()).await;
         lattices.resize(keys.len(), None);
-        for (place, read) in lattices.iter_mut().filter(|place| place.is_none()).zip(outside) {
-            *place = matches!(read.source, ValueSource::Lattice(_)).then_some(read);
+        let open = lattices.iter_mut().filter(|place| place.is_none());
+        for ((place, read), is_written) in open.zip(outside).zip(is_written) {
+            *place =
+                (matches!(read.source, ValueSource::Lattice(_)) && !is_written).then_some(read);
         }
         let before = others.len();
         let left = keys.iter().zip(&lattices).filter(|(_, lattice)| lattice.is_none());
         others = left.map(|(key, _)| key.clone()).collect();
+        // A commit that the transaction must not see has replaced the set.
         if others.len() == before {
-            return Err(refusal);
+            return Err(Key::parse(&refusal.key).map_or(refusal, |key| conflict(&key)));
         }
     }
 }
 
-/// Reads the guards in the transaction, and then records that have at least the members of the updates behind these guards.
-async fn read_records(work: &mut Work<'_>, sets: &[SetKeys]) -> Result<Vec<ReadValue>, Failure> {
-    let task = work.task;
-    let guards = match work.txn {
-        Some(_) => work.read(sets.iter().map(|set| set.guard.clone()).collect()).await?,
-        None => Vec::new(),
-    };
-    let keys: Vec<_> = sets.iter().map(|set| set.record.clone()).collect();
-    let records = task.get(None, keys.clone()).await?;
-    // An earlier function may have read a guard on a node that knew more commits than this one does.
-    let lags = |(guard, record): (&ReadValue, &ReadValue)| {
-        guard.value.is_some() && version_of(guard) > version_of(record)
-    };
-    if !guards.iter().zip(&records).any(lags) {
-        return Ok(records);
-    }
-    task.refresh().await?;
-    task.get(None, keys).await
-}
-
-fn version_of(read: &ReadValue) -> Option<&Version> {
-    if let ValueSource::Committed(version) = &read.source { Some(version) } else { None }
+/// The transaction's own write of a key hides Anna's set.
+async fn written_among(work: &Work<'_>, keys: Vec<Key>) -> Vec<bool> {
+    let txn = work.txn.cloned();
+    let asked = work.task.consult(move |_, node| {
+        keys.iter().map(|key| txn.as_ref().is_some_and(|txn| node.has_written(txn, key))).collect()
+    });
+    asked.await
 }

@@ -29,13 +29,13 @@ impl Node {
     }
 
     /// Names the bases of an attempt's sums, for the next commit of the request `adder`. The first sums must have been put. After
-    /// a conflict, these values replace them.
+    /// a conflict, these values replace them. A write without a base goes with the sums, and is not guarded.
     pub fn set_sums(
         &mut self,
         now: Now,
         txn: &AttemptId,
         adder: RequestId,
-        sums: Vec<(Key, NewValue, SumBase)>,
+        sums: Vec<(Key, NewValue, Option<SumBase>)>,
     ) {
         let Some(attempt) = self.parts.transactions.attempts.get_mut(txn) else { return };
         let earlier = *attempt.sums.take().unwrap_or_default();
@@ -46,7 +46,7 @@ impl Node {
             {
                 writes[place].1 = value.written_at(now.wall_ns);
             }
-            new.bases.insert(key, base);
+            new.bases.extend(base.map(|base| (key, base)));
         }
         attempt.sums = Some(Box::new(new));
     }

@@ -2,7 +2,7 @@
 //!
 //! - A commit that writes the key [`ANSWER`] answers a caller, who then reads plain keys. The value of that key names the key of
 //!   the caller's future, which is published last. If it is empty, the commit is published before it is acknowledged.
-//! - The members in the record of a set are merged into the plain key of that set. A merge can be repeated.
+//! - The members in the head or a segment of a set are merged into the plain key of that set. A merge can be repeated.
 //! - Each node watches the commits that it finds in the logs. If the entry of one is not marked as published a few seconds later, its
 //!   node may be dead, and this node publishes the commit.
 //! - Each node empties the plain keys of the values that expire, since the node of their commit may be gone by then.
@@ -112,7 +112,7 @@ impl AnnaStore {
         let is_needed = |written: &&WrittenKey| {
             written.key.as_str() == ANSWER
                 || is_wanted(&written.key) && self.options.publication.covers(&written.key)
-                || is_wanted(&written.key) && sets::set_of_record(&written.key).is_some()
+                || is_wanted(&written.key) && sets::has_record(&written.key)
         };
         let keys: Vec<_> = commit.keys.iter().filter(is_needed).collect();
         let wanted: Vec<_> =
@@ -157,8 +157,8 @@ impl AnnaStore {
         reach: Reach,
     ) -> Result<(), StorageError> {
         let (key, publication) = (&written.key, &self.options.publication);
-        if let Some(set) = sets::set_of_record(key) {
-            return self.publish_members(&set, value).await;
+        if sets::has_record(key) {
+            return self.publish_members(key, value).await;
         }
         if !publication.covers(key) {
             return Ok(());
@@ -172,17 +172,19 @@ impl AnnaStore {
     }
 
     /// Merges the members of a record into their set. Readers rely on the plain key, so no option leaves a set out.
-    async fn publish_members(&self, set: &Key, record: &Bytes) -> Result<(), StorageError> {
+    async fn publish_members(&self, key: &Key, record: &Bytes) -> Result<(), StorageError> {
         let record = SetRecord::parse(record.clone())?;
-        if record.members.is_empty() || !plain::may_be_written(set) {
+        let set = Key::parse(sets::set_of_head(key.as_str()).unwrap_or(&record.set)).ok();
+        let Some(set) = set.filter(|set| !record.members.is_empty() && plain::may_be_written(set))
+        else {
             return Ok(());
-        }
+        };
         let members = Lattice::from_payload(record.lattice(), sets::payload_of(record.members));
         let members = members.map_err(|why| StorageError::Damaged(why.to_string()))?;
         // A fill and a backup must find the set.
         self.foreign.lock().meet();
         self.used_names.note(set.as_str());
-        unless_unsuitable(set, self.kv.put_everywhere(set.as_str(), members).await)
+        unless_unsuitable(&set, self.kv.put_everywhere(set.as_str(), members).await)
     }
 
     fn note_expiries(&self, commit: &Commit) {
