@@ -1,6 +1,6 @@
-"""Starts the executor. An old cloudpickle gives functions this module's globals, so it has only one."""
+"""Starts a worker. An old cloudpickle gives functions this module's globals, so it has only one."""
 
 if __name__ == "__main__":
-    from .command import main as _aft_main
+    from .worker import main as _aft_main
 
     _aft_main()

@@ -1,60 +1,83 @@
-"""The executor's command line, and its process."""
+"""The executor's main process, which runs the functions that have no source, and starts the workers."""
 
 import argparse
+import hashlib
 import os
-import signal
-import sys
-from typing import Callable
+import socket
 
-from . import configuration
-from .tasks import Executor
-from .transport import CallTransport, CannotServe, Transport
+from . import configuration, forks, log, processes, ready_file, reply_sockets
+from .options import Options, random_number
+from .sidecar import Sidecar
+from .supervisor import Supervision, supervise
+from .tasks import Role, TaskLoop
+from .transport import CannotServe
+from .workers import Workers
 
-_PROGRAM = "python -m aft_cloudburst._runner"
+
+def serve(options: argparse.Namespace) -> None:
+    """Be an executor until the process ends. Raises ``BadConfiguration``, and reports all else itself.
+
+    The exit status is 1 if the executor cannot start, or has departed.
+    """
+    supervision = supervise() if options.restart else Supervision()
+    # Each restart reads the file again, and so learns of further schedulers.
+    settings = configuration.load(options.conf)
+    own = Options(
+        executor=random_number(),
+        ip=settings.ip,
+        thread_id=settings.thread_id,
+        schedulers=settings.schedulers,
+        has_gpu=os.environ.get("EXECUTOR_TYPE") == "GPU",
+        ipc_dir=_absolute(options.ipc_dir),
+        transport=options.transport,
+        deadline_s=options.deadline,
+        outside_functions=list(options.outside_function),
+        outside_prefixes=list(options.outside_prefix),
+    )
+    processes.run_and_exit(
+        lambda: _serve(own, settings, options.bind or settings.ip, supervision),
+        reply_sockets.prefix_of_executor(own),
+    )
 
 
-def main() -> None:
-    """Run tasks until the process is interrupted. Exits with status 1 if a restart cannot help."""
-    options = _parser().parse_args()
-    try:
-        settings = configuration.load(options.conf)
-        transport = _transport(options.transport, options.ipc_dir)
+def _serve(
+    options: Options, settings: configuration.Settings, bind: str, supervision: Supervision
+) -> None:
+    _claim_name(options)
+    sidecar = Sidecar(options, process_number=0)
+    workers = Workers(options, supervision.marks)
+    management = None
+    if settings.mgmt_ip is not None:
+        from .hydro import Management
+
+        management = Management(options, sidecar, settings.mgmt_ip, bind)
+    log.prepare_for_functions()
+    log.say(f"executor of Cloudburst {options.name}, sidecar in {options.ipc_dir}")
+    role = Role(start_worker=workers.start, note_serving=supervision.note_serving)
+    loop = TaskLoop(sidecar, options, role)
+    ready_file.provide(sidecar)
+    if management is not None:
+        management.start(lambda: _depart(options, supervision))
+    loop.serve()
+
+
+def _depart(options: Options, supervision: Supervision) -> None:
+    supervision.note_departure()
+    processes.exit_soon(processes.FINAL, reply_sockets.prefix_of_executor(options))
+
+
+def _claim_name(options: Options) -> None:
+    """Refuse a second executor of this name at this sidecar. A message could not tell the two apart."""
+    digest = hashlib.sha256(os.fsencode(f"{options.name} {os.path.realpath(options.ipc_dir)}"))
+    with socket.socket(socket.AF_UNIX) as claim:
         try:
-            _after_fork(transport.leave_to_parent)
-            Executor(transport, settings).serve()
-        finally:
-            # A function's thread may keep the process alive, but the sidecar must see the end.
-            transport.close()
-    except (configuration.BadConfiguration, CannotServe) as error:
-        sys.exit(f"{_PROGRAM}: {error}")
-    except KeyboardInterrupt:
-        sys.exit(128 + signal.SIGINT)
-
-
-def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(
-        prog=_PROGRAM, description="Run the functions that `aft scheduler` sends to this machine."
-    )
-    parser.add_argument(
-        "conf",
-        metavar="CONF.yml",
-        help="Cloudburst's configuration file, with ip, executor.thread_id and executor.scheduler_ips",
-    )
-    parser.add_argument(
-        "--ipc-dir",
-        metavar="DIR",
-        type=_absolute,
-        default=os.environ.get("AFT_IPC_DIR") or "/requests",
-        help="the directory with the sidecar's sockets (default: $AFT_IPC_DIR, or /requests)",
-    )
-    parser.add_argument(
-        "--transport",
-        choices=["call", "zeromq"],
-        default="call",
-        help="how to reach the sidecar: over its socket `call`, which is faster, or over its ZeroMQ "
-        "socket `next` (default: %(default)s)",
-    )
-    return parser
+            # An abstract address is no file, and is free again when the process ends. Nothing listens.
+            claim.bind(f"\0aft-cloudburst-{digest.hexdigest()}")
+        except OSError as error:
+            raise CannotServe(
+                f"{error.strerror}: another executor is {options.name}; give each its own thread_id"
+            ) from None
+        forks.keep_from_children([claim.detach()])
 
 
 def _absolute(path: str) -> str:
@@ -62,27 +85,3 @@ def _absolute(path: str) -> str:
     path = os.path.expanduser(path)
     # After a link, `..` leads to the parent of its target. Other links stay, since they may change.
     return os.path.realpath(path) if ".." in path.split("/") else os.path.abspath(path)
-
-
-def _transport(name: str, ipc_dir: str) -> Transport:
-    if name == "call":
-        return CallTransport(ipc_dir)
-    from .zeromq import ZeromqTransport
-
-    return ZeromqTransport(ipc_dir)
-
-
-def _after_fork(in_child: Callable[[], None]) -> None:
-    if hasattr(os, "register_at_fork"):
-        os.register_at_fork(after_in_child=in_child)  # novermin
-        return
-    # Python 3.6 has no such hook.
-    fork = os.fork
-
-    def fork_with_hook() -> int:
-        pid = fork()
-        if pid == 0:
-            in_child()
-        return pid
-
-    os.fork = fork_with_hook

@@ -30,11 +30,6 @@ class Settings(NamedTuple):
     #: The host of Hydro's management server, in cluster mode.
     mgmt_ip: Optional[str]
 
-    @property
-    def name(self) -> str:
-        """The name by which schedulers and other executors know this one."""
-        return f"{self.ip}:{self.thread_id}"
-
 
 class SchedulerSettings(NamedTuple):
     """Who a scheduler is."""

@@ -1,13 +1,20 @@
 """Describes the exception of a function in a ``Raised`` message."""
 
+import importlib
 import os
 import traceback
 from typing import Any
 
+from .._code import source
+
 _TEXT_CHARACTERS_MAX = 1000
 _TRACEBACK_CHARACTERS_MAX = 4000
-#: A traceback has this in each frame of the executor.
-_OWN_FRAME = f'  File "{os.path.dirname(__file__)}{os.sep}'
+#: How a frame of this package begins, and one of the imports that it makes for a function.
+_OWN_FRAMES = (
+    f'File "{os.path.dirname(os.path.dirname(__file__))}{os.sep}',
+    f'File "{os.path.dirname(importlib.__file__)}{os.sep}',
+    'File "<frozen importlib.',
+)
 
 
 def describe(error: BaseException, raised: Any) -> None:
@@ -15,7 +22,7 @@ def describe(error: BaseException, raised: Any) -> None:
     raised.text = _encodable(_text_of(error))[:_TEXT_CHARACTERS_MAX]
     raised.class_name = type(error).__name__[:_TEXT_CHARACTERS_MAX]
     # The end has the frames that are nearest to the cause.
-    raised.traceback = _encodable(_traceback_of(error))[-_TRACEBACK_CHARACTERS_MAX:]
+    raised.traceback = _encodable(source.shorten(_traceback_of(error)))[-_TRACEBACK_CHARACTERS_MAX:]
 
 
 def _text_of(error: BaseException) -> str:
@@ -35,7 +42,8 @@ def _traceback_of(error: BaseException) -> str:
     return "".join(
         part[:_TEXT_CHARACTERS_MAX].rstrip("\n") + "\n"
         for part in parts
-        if _OWN_FRAME not in part.partition("\n")[0]
+        # An exception group indents its frames with bars.
+        if not part.lstrip(" |").startswith(_OWN_FRAMES)
     )
 
 

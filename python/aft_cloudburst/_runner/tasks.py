@@ -1,46 +1,91 @@
-"""The executor's loop: report on the last task, get the next one, and run it."""
+"""The loop of the main process and of each worker: report on the last task, get the next one, run it."""
 
 import os
 import traceback
-from collections import OrderedDict
-from typing import Any, Callable, Optional
+from typing import Any, Callable, NamedTuple, Optional
 
-from .._protocol.fingerprints import digest_by_value
-from .._protocol.interruptions import is_interruption
-from . import raised, values
-from .arguments import MissingKeys, arguments_of
-from .configuration import Settings
-from .library import Library, Refused, TaskStore, add_changes
-from .messages import PROTOCOL, ExecutorReply, ExecutorRequest, Hello
-from .transport import CannotServe, ConnectionLost, Exchange, Transport
+from . import forks, log, raised
+from .interruptions import is_interruption
+from .library import Shared
+from .messages import PROTOCOL, ExecutorReply, Hello
+from .options import Options
+from .outside_store import OutsideStore
+from .performer import Performer
+from .sidecar import Sidecar
+from .stops import Reason, Stop
+from .store import Refused
+from .task_store import TaskStore
+from .transport import CannotServe, ConnectionLost, Exchange
 
-_FUNCTIONS_MAX = 1024
+#: The traceback has more of an error's text.
+_LOGGED_CHARACTERS_MAX = 200
 
 
-class Executor:
+class Role(NamedTuple):
+    """What differs between the main process and a worker."""
+
+    #: Of a worker: the digest of its source, and where to unpack it.
+    source_id: Optional[bytes] = None
+    source_directory: Optional[str] = None
+    #: Of the main process.
+    start_worker: Callable[[bytes], None] = lambda _: None
+    #: Called when the sidecar has sent work.
+    note_serving: Callable[[], None] = lambda: None
+
+
+class TaskLoop:
     """Runs one task at a time, on the main thread."""
 
-    def __init__(self, transport: Transport, settings: Settings) -> None:
-        self._transport = transport
-        self._settings = settings
-        name = f"{settings.ip}:{settings.thread_id}"
-        self._hello = Hello(name=name, schedulers=settings.schedulers, protocol=PROTOCOL)
-        self._id = int.from_bytes(os.urandom(8), "big")
+    def __init__(self, sidecar: Sidecar, options: Options, role: Role) -> None:
+        self._sidecar = sidecar
+        self._options = options
+        self._role = role
+        self._connection = sidecar.connect(is_quiet=role.source_id is not None)
+        self._shared = Shared(options, OutsideStore(sidecar, options.deadline_s))
+        self._performer = Performer(self._shared, role.source_directory)
+        self._hello = Hello(
+            name=options.name,
+            schedulers=options.schedulers,
+            protocol=PROTOCOL,
+            source_id=role.source_id,
+            has_gpu=options.has_gpu or None,
+        )
         self._pid = os.getpid()
         self._last_task = 0
-        #: By the digest of their code, in the order of their last use.
-        self._functions: "OrderedDict[bytes, Callable[..., Any]]" = OrderedDict()
+        forks.at_fork(self._before_fork, self._in_child)
 
     def serve(self) -> None:
-        """Run tasks until an exception ends the executor."""
-        request = self._new_next()
-        while True:
-            request = self._run(self._next_task(request))
+        """Run tasks until the sidecar dismisses the process, or an exception ends it."""
+        try:
+            request = self._new_next()
+            while request is not None:
+                request = self._follow(request, self._reply_to(request))
+        finally:
+            # Handlers of the exit may take a while, but the sidecar must see the end.
+            self._connection.transport.close()
+
+    def _follow(self, request: Any, reply: Any) -> Any:
+        """Do what a reply says. Returns the next request, or ``None`` to exit."""
+        if reply is None:
+            return self._new_next()
+        if reply.HasField("task"):
+            return self._run(reply.task) if reply.task.number != self._last_task else self._new_next()
+        if reply.HasField("exit"):
+            return None
+        if reply.HasField("start_worker"):
+            self._role.start_worker(reply.start_worker)
+        elif reply.HasField("keep"):
+            self._performer.functions.keep(reply.keep.ids)
+        elif not (reply.HasField("refusal") and request.next.HasField("report")):
+            raise CannotServe(reply.refusal or "the sidecar sends no tasks; use the same release")
+        elif request.next.report.raised.class_name != Refused.__name__:
+            # The report may be the cause. If its replacement is refused, too, the next request has none.
+            return self._new_failure(Refused(reply.refusal))
+        return self._new_next()
 
     def _new_next(self) -> Any:
         """Make a ``Next`` without a report."""
-        request = ExecutorRequest()
-        request.executor = self._id
+        request = self._connection.new_request()
         request.next.hello.CopyFrom(self._hello)
         request.next.last_task = self._last_task
         return request
@@ -51,30 +96,12 @@ class Executor:
         raised.describe(error, request.next.report.raised)
         return request
 
-    def _next_task(self, request: Any) -> Any:
-        has_replaced_report = False
-        while True:
-            reply = self._ask(request)
-            if reply is not None and reply.HasField("task") and reply.task.number != self._last_task:
-                self._last_task = reply.task.number
-                return reply.task
-            if reply is None or reply.HasField("task"):
-                request = self._new_next()
-            elif not (reply.HasField("refusal") and request.next.HasField("report")):
-                raise CannotServe(reply.refusal or "the sidecar sends no tasks; use the same release")
-            elif has_replaced_report:
-                # The report is not the cause, so the next refusal ends the executor.
-                request = self._new_next()
-            else:
-                has_replaced_report = True
-                request = self._new_failure(Refused(reply.refusal))
-
-    def _ask(self, request: Any) -> Any:
+    def _reply_to(self, request: Any) -> Any:
         """Give the reply to a ``Next``, or ``None`` if the connection has ended."""
         exchange = Exchange(request.SerializeToString(), repetition=self._repetition)
         while True:
             try:
-                return ExecutorReply.FromString(self._transport.complete(exchange))
+                return ExecutorReply.FromString(self._connection.transport.complete(exchange))
             except ConnectionLost:
                 return None
             except Exception as error:
@@ -88,72 +115,65 @@ class Executor:
 
     def _run(self, task: Any) -> Any:
         """Run a task, and make the ``Next`` that follows it."""
-        store = TaskStore(self._transport, self._id, task.number, self._pid)
+        if not self._last_task:
+            self._role.note_serving()
+        self._last_task = task.number
+        store = TaskStore(self._sidecar, self._connection, self._options, task)
         request = self._new_next()
         try:
-            self._perform(task, store, request.next.report)
+            self._performer.perform(task, store, request.next.report)
         except BaseException as error:
-            return self._conclude(store, request, error)
-        return self._conclude(store, request, None)
+            return self._conclude(task, store, request, error)
+        return self._conclude(task, store, request, None)
 
-    def _conclude(self, store: TaskStore, request: Any, failure: Optional[BaseException]) -> Any:
+    def _conclude(
+        self, task: Any, store: TaskStore, request: Any, failure: Optional[BaseException]
+    ) -> Any:
         if os.getpid() != self._pid:
             _end_child(failure)
         if isinstance(failure, KeyboardInterrupt):
             raise failure
         store.close()
-        # What the sidecar has said counts, whatever the function has made of it.
-        if store.ended is not None:
-            return self._new_next()
-        if store.refusal is not None and not isinstance(failure, Refused):
-            return self._new_failure(Refused(store.refusal))
+        self._shared.running = None
+        # A stop counts, whatever the function has made of it.
+        stop = store.stop
+        if stop is not None and stop.reason != Reason.REFUSED:
+            return self._new_stop(stop)
+        if stop is not None and not isinstance(failure, Refused):
+            failure = Refused(stop.text)
         if failure is not None:
-            return self._new_failure(failure)
-        add_changes(request.next.report.changes, store.waiting)
+            request = self._new_failure(failure)
+            _log_failure(task, request.next.report.raised)
+        elif request.next.report.HasField("returned"):
+            store.waiting.fill(request.next.report)
         return request
 
-    def _perform(self, task: Any, store: TaskStore, report: Any) -> None:
-        """Set the ending of the report, unless there is an exception."""
-        if not task.function:
-            report.fingerprint = _fingerprint_of(task)
-            return
-        function = self._function_of(task)
-        if function is None:
-            report.lacks_code.SetInParent()
-            return
-        try:
-            arguments = arguments_of(task.arguments, store)
-        except MissingKeys as missing:
-            report.missing.first = missing.args[0]
-            report.missing.count = len(missing.args)
-            return
-        result = function(Library(store, self._settings), *arguments)
-        returned = report.returned
-        # An empty tuple adds no value.
-        returned.SetInParent()
-        for value in result if type(result) is tuple and not task.is_last else (result,):
-            body, encoding = values.encode(value)
-            returned.values.add(body=body, encoding=encoding)
+    def _new_stop(self, stop: Stop) -> Any:
+        request = self._new_next()
+        if stop.reason == Reason.NEEDS_STORE:
+            request.next.report.needs_store.SetInParent()
+        elif stop.reason == Reason.MISSING:
+            request.next.report.missing.first = stop.text
+            request.next.report.missing.count = 1
+        return request
 
-    def _function_of(self, task: Any) -> Optional[Callable[..., Any]]:
-        code_id = task.code_id
-        if code_id in self._functions:
-            self._functions.move_to_end(code_id)
-            return self._functions[code_id]
-        if not task.HasField("code"):
-            return None
-        function = self._functions[code_id] = values.load_function(task.code)
-        if len(self._functions) > _FUNCTIONS_MAX:
-            self._functions.popitem(last=False)
-        return function
+    def _before_fork(self) -> None:
+        running = self._shared.running
+        if running is not None:
+            running[0].share()
+
+    def _in_child(self) -> None:
+        # A store would notice the fork by itself, but perhaps on two threads at once.
+        self._shared.outside.follow_fork()
+        if self._shared.running is not None:
+            self._shared.running[0].follow_fork()
 
 
-def _fingerprint_of(task: Any) -> bytes:
-    return digest_by_value(
-        (entry.key, value.encoding, value.body)
-        for entry in task.call_arguments
-        for value in entry.value.values
-    )
+def _log_failure(task: Any, error: Any) -> None:
+    # Each call of a failed batch runs again by itself, and the one that is the cause then fails.
+    if not task.HasField("batch"):
+        text = f"{error.class_name}: {error.text[:_LOGGED_CHARACTERS_MAX]}"
+        log.say(f"the function {task.function!r} has failed: {text}", error.traceback)
 
 
 def _end_child(failure: Optional[BaseException]) -> None:

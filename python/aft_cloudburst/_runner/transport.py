@@ -10,12 +10,11 @@ import contextlib
 import os
 import socket
 import struct
-import sys
 import time
 from typing import Callable, List, Optional
 
-from .._protocol.interruptions import is_interruption
-from .._sidecar.connection import connect
+from . import log
+from .interruptions import is_interruption
 
 #: The pause before each further attempt to reach a sidecar.
 RETRY_S = 0.1
@@ -27,6 +26,8 @@ _REPLY = struct.Struct(">II")
 _LENGTH_BYTES = 4
 _SHORT_BYTES = 32 << 10
 _NUMBERS = 1 << 32
+#: The longest path in the address of a Unix socket.
+_PATH_BYTES_MAX = 107
 
 
 class ConnectionLost(Exception):
@@ -59,10 +60,12 @@ class Exchange:
 class Transport(abc.ABC):
     """Carries one exchange at a time. The next one may begin only when the last one has completed."""
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, is_quiet: bool) -> None:
         self._path = path
+        #: An executor has many connections, and only one of them says that the sidecar is away.
+        self._is_quiet = is_quiet
         self._last_number = 0
-        self._has_said_waiting = False
+        self._is_waiting = False
 
     @abc.abstractmethod
     def complete(self, exchange: Exchange) -> bytes:
@@ -84,17 +87,16 @@ class Transport(abc.ABC):
 
     def _say_waiting(self, why: object) -> None:
         """Write one line for each time that the sidecar is unavailable."""
-        if not self._has_said_waiting:
-            self._has_said_waiting = True
-            sys.stderr.write(f"waiting for a sidecar at {self._path}: {why}\n")
-            sys.stderr.flush()
+        if not (self._is_waiting or self._is_quiet):
+            log.say(f"waiting for a sidecar at {self._path}: {why}")
+        self._is_waiting = True
 
 
 class CallTransport(Transport):
     """The socket ``call``."""
 
-    def __init__(self, ipc_dir: str) -> None:
-        super().__init__(os.path.join(ipc_dir, "call"))
+    def __init__(self, ipc_dir: str, is_quiet: bool) -> None:
+        super().__init__(os.path.join(ipc_dir, "call"), is_quiet)
         self._socket: Optional[socket.socket] = None
 
     def complete(self, exchange: Exchange) -> bytes:
@@ -112,7 +114,7 @@ class CallTransport(Transport):
             self.close()
             self._say_waiting(error)
             raise ConnectionLost from None
-        self._has_said_waiting = False
+        self._is_waiting = False
         return reply
 
     def leave_to_parent(self) -> None:
@@ -126,20 +128,32 @@ class CallTransport(Transport):
     def _connect(self) -> socket.socket:
         while True:
             # Also the first attempt after a loss waits, since a sidecar may drop each new connection.
-            if self._has_said_waiting:
+            if self._is_waiting:
                 time.sleep(RETRY_S)
             with contextlib.ExitStack() as unless_connected:
                 stream = unless_connected.enter_context(socket.socket(socket.AF_UNIX))
                 # A function may have set a default timeout.
                 stream.setblocking(True)
                 try:
-                    connect(stream, self._path)
+                    _connect_to(stream, self._path)
                 except OSError as error:
                     self._say_waiting(error)
                     continue
                 unless_connected.pop_all()
             self._socket = stream
             return stream
+
+
+def _connect_to(stream: socket.socket, path: str) -> None:
+    """Connect to a Unix socket, however long its path is."""
+    if len(os.fsencode(path)) <= _PATH_BYTES_MAX:
+        stream.connect(path)
+        return
+    file = os.open(path, os.O_PATH)
+    try:
+        stream.connect(f"/proc/self/fd/{file}")
+    finally:
+        os.close(file)
 
 
 # Below, `extend(map(call, ...))` makes a system call and stores its result without a step of the

@@ -1,24 +1,31 @@
-"""Cloudburst's formats of values and code. Each library is imported only for a value that needs it."""
+"""Cloudburst's formats of values. Each library is imported only for a value that needs it.
+
+``classes`` are those of the function's code, which `pickles` writes by name.
+"""
 
 import functools
 import pickle
 import re
 import sys
 from importlib import import_module
-from typing import Any, Callable, Optional, Tuple
+from typing import Any, List, Optional, Set, Tuple
 
 from google.protobuf.message import DecodeError
 
-from .._protocol import wire
-from .._upstream.code_pickles import own_globals
-from .._upstream.plain_pickles import is_plain
-from .messages import ENCODING_DEFAULT, ENCODING_NUMPY, ENCODING_STRING, Value
-from .refs import CloudburstReference, unpickle, with_cloudbursts_name
+from .._code import pickles
+from .._code.references import CloudburstReference
+from .interruptions import is_interruption
+from .messages import (
+    ENCODING_DEFAULT,
+    ENCODING_NUMPY,
+    ENCODING_STRING,
+    LATTICES,
+    SET,
+    KeyValuePair,
+    Value,
+)
+from .store import Stored
 
-#: The newest protocol of pickle that Python 3.6 knows.
-_PROTOCOL = 4
-#: How a pickle of the protocols 2 to 5 begins.
-_PICKLE = re.compile(b"\x80[\x02-\x05]")
 _ATOMS = frozenset([type(None), bool, int, float])
 _ENCODINGS = ENCODING_DEFAULT, ENCODING_NUMPY, ENCODING_STRING
 #: The serialized values whose body is empty.
@@ -29,110 +36,118 @@ _FOREIGN = (
 )
 
 
-def decode(body: bytes, encoding: int) -> Any:
-    """Give the Python value for the fields of a ``Value``."""
+def decode(body: bytes, encoding: int, classes: Any, key: Optional[str] = None) -> Any:
+    """Give the Python value for the fields of a ``Value``, which is an argument unless it has a key."""
     if encoding == ENCODING_STRING:
         return body.decode()
     if not body:
         return body
     # Whoever has no serializer of pyarrow pickles arrays.
-    if encoding == ENCODING_NUMPY:
-        return unpickle(body) if _looks_pickled(body) else _decode_with_arrow(body)
+    if encoding == ENCODING_NUMPY and not pickles.looks_pickled(body):
+        return _decode_with_arrow(body)
     try:
-        return unpickle(body)
-    except Exception:
+        return pickles.loads(body, classes)
+    except Exception as error:
         # Cloudburst sends a caller's own bytes under the same encoding as a pickle.
-        if _looks_pickled(body):
+        if not pickles.looks_pickled(body):
+            return body
+        if is_interruption(error):
             raise
-        return body
+        subject = "an argument" if key is None else f"the value of {key!r}"
+        cause = f"{type(error).__name__}: {error}"
+        raise pickle.UnpicklingError(f"{subject} is a pickle that cannot be loaded: {cause}") from None
 
 
-def encode(value: Any) -> Tuple[bytes, Optional[int]]:
+def encode(value: Any, classes: Any) -> Tuple[bytes, Optional[int]]:
     """Give the fields of a ``Value``. The default encoding is ``None``, so that it is not written."""
     if type(value) in _ATOMS:
-        return pickle.dumps(value, _PROTOCOL), None
+        return pickle.dumps(value, pickles.PROTOCOL), None
     if type(value) is bytes:
         return value, None
     if isinstance(value, str):
         return str.encode(value), ENCODING_STRING
-    if _is_instance(value, "numpy", "ndarray") or _is_instance(value, "pandas", "DataFrame"):
+    if is_instance(value, "numpy", "ndarray") or is_instance(value, "pandas", "DataFrame"):
         arrow = _arrow_with_serializer()
-        body = arrow.serialize(value).to_buffer().to_pybytes() if arrow else _pickle(value)
-        return body, ENCODING_NUMPY
-    if _is_instance(value, "cloudburst.shared.future", "CloudburstFuture"):
-        return _pickle(CloudburstReference(value.obj_id, True)), None
-    return _pickle(value), None
+        if arrow is None:
+            return pickles.dumps(value, classes), ENCODING_NUMPY
+        return arrow.serialize(value).to_buffer().to_pybytes(), ENCODING_NUMPY
+    if is_instance(value, "cloudburst.shared.future", "CloudburstFuture"):
+        value = CloudburstReference(value.obj_id, True)
+    return pickles.dumps(value, classes), None
 
 
-def to_stored(value: Any) -> bytes:
+def to_stored(value: Any, classes: Any) -> bytes:
     """Give the bytes that a put stores."""
-    body, encoding = encode(value)
+    body, encoding = encode(value, classes)
     stored: bytes = Value(body=body or None, encoding=encoding).SerializeToString()
     return stored
 
 
-def from_stored(key: str, stored: bytes) -> Any:
-    """Undo `to_stored`. The key is for the error."""
-    try:
-        value = Value.FromString(stored)
-    except DecodeError:
-        raise DecodeError(_FOREIGN.format(key)) from None
-    body, encoding = value.body, value.encoding
-    # Some texts, such as "hi", parse as unknown fields, and would pass for empty bytes.
-    if encoding not in _ENCODINGS or not (body or _EMPTY_VALUE.fullmatch(stored)):
-        raise DecodeError(_FOREIGN.format(key))
-    return decode(body, encoding)
+def to_members(members: Set[Any], classes: Any) -> Set[bytes]:
+    """Give the bytes of each member. The store compares them, so they are those of Cloudburst."""
+    return {to_stored(_as_member(member, classes), classes) for member in members}
 
 
-def from_set(key: str, lattice: int, stored: bytes, deserialize: bool) -> Any:
-    """List the members of one of Anna's sets."""
-    if lattice not in (wire.SET, wire.ORDERED_SET):
-        raise NotImplementedError(
-            f"the key {key!r} has Anna's lattice {lattice}, which is not supported"
-        )
-    members = sorted(wire.SetValue.FromString(stored).values)
-    return [from_stored(key, member) for member in members] if deserialize else members
+def value_of(key: str, stored: Stored, deserialize: bool, classes: Any) -> Any:
+    """Give what a function gets for a key."""
+    if stored is None:
+        return None
+    lattice, data = stored
+    if lattice:
+        return _from_lattice(key, lattice, data, deserialize, classes)
+    return _from_stored(key, data, classes) if deserialize else data
 
 
-def load_function(code: bytes) -> Callable[..., Any]:
-    """Give the function in the body of a registration."""
-    pickled = Value.FromString(code).body
-    # `own_globals` changes an old cloudpickle only if that has been imported.
-    if b"cloudpickle" in pickled:
-        import_module("cloudpickle")
-    with own_globals(is_wanted=True):
-        function: Callable[..., Any] = unpickle(pickled)
-    if isinstance(function, tuple):
-        raise NotImplementedError("a class with its arguments is not supported yet; register a function")
-    return function
-
-
-def _looks_pickled(body: bytes) -> bool:
-    return _PICKLE.match(body) is not None and body.endswith(pickle.STOP)
-
-
-def _is_instance(value: Any, module: str, name: str) -> bool:
-    # A class has no instance before somebody has imported its module.
+def is_instance(value: Any, module: str, name: str) -> bool:
+    """Test for a class without importing it: it has no instance before somebody else has done so."""
     return module in sys.modules and isinstance(value, getattr(sys.modules[module], name, ()))
 
 
-def _pickle(value: Any) -> bytes:
-    pickler, is_in_c = _pickler()
-    # The cloudpickle that Cloudburst pins is written in Python, and so is worth avoiding.
-    if not is_in_c and is_plain(value):
-        return pickle.dumps(value, _PROTOCOL)
-    return with_cloudbursts_name(pickler.dumps(value, _PROTOCOL))
-
-
-@functools.lru_cache(maxsize=1)
-def _pickler() -> Tuple[Any, bool]:
-    """Give the module that pickles values, and whether it does so in C."""
+def _from_stored(key: str, stored: bytes, classes: Any) -> Any:
     try:
-        cloudpickle = import_module("cloudpickle")
-    except ImportError:
-        # Without it, only the functions of modules can be loaded, and these need no more than pickle.
-        return pickle, True
-    return cloudpickle, issubclass(cloudpickle.CloudPickler, pickle.Pickler)
+        value = Value.FromString(stored)
+        body, encoding = value.body, value.encoding
+        # Further fields may be the envelope of Cloudburst's branch aft-support.
+        if len(stored) > _size_of(body, encoding):
+            stored = KeyValuePair.FromString(stored).value or stored
+            value = Value.FromString(stored)
+            body, encoding = value.body, value.encoding
+    except DecodeError:
+        raise DecodeError(_FOREIGN.format(key)) from None
+    # Some texts, such as "hi", parse as unknown fields, and would pass for empty bytes.
+    if encoding not in _ENCODINGS or not (body or _EMPTY_VALUE.fullmatch(stored)):
+        raise DecodeError(_FOREIGN.format(key))
+    return decode(body, encoding, classes, key)
+
+
+def _size_of(body: bytes, encoding: int) -> int:
+    """Count the bytes of a serialized ``Value``: a tag, a length in parts of 7 bits, and the fields."""
+    return 1 + (len(body).bit_length() + 6) // 7 + len(body) + (2 if encoding else 0)
+
+
+def _from_lattice(key: str, lattice: int, stored: bytes, deserialize: bool, classes: Any) -> Any:
+    if lattice not in LATTICES:
+        raise ValueError(f"the key {key!r} has Anna's lattice {lattice}, which Cloudburst cannot read")
+    members = set(LATTICES[lattice].FromString(stored).values)
+    if not deserialize:
+        return members if lattice == SET else sorted(members)
+    return _distinct([_from_stored(key, member, classes) for member in sorted(members)])
+
+
+def _distinct(members: List[Any]) -> List[Any]:
+    """Leave out repetitions. One member has several pickles if several Pythons have added it."""
+    try:
+        return [member for _, member in dict.fromkeys((type(member), member) for member in members)]
+    except TypeError:
+        # A client can store members that no Python set could have.
+        return members
+
+
+def _as_member(value: Any, classes: Any) -> Any:
+    """Pickle a member ahead. The bytes of a pickle are stored like its value."""
+    if type(value) is bytes or isinstance(value, str):
+        return value
+    return pickles.dumps_member(value, classes)
 
 
 @functools.lru_cache(maxsize=1)

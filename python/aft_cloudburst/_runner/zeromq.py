@@ -2,16 +2,13 @@
 
 import contextlib
 import os
-import socket
-import stat
 import struct
 import time
 from typing import List, Optional
 
 import zmq
 
-from .._protocol.interruptions import suppress_own
-from .._sidecar.zeromq import bind_replies, new_reply_path
+from . import forks, reply_sockets
 from .transport import RETRY_S, CannotServe, Exchange, Transport
 
 _NUMBER = struct.Struct(">I")
@@ -19,14 +16,16 @@ _SILENCE_MS = 1000
 _SILENCE_MS_MAX = 64_000
 #: A paused sidecar must not make the repetitions pile up.
 _QUEUED_MAX = 4
+#: The sidecar may run as another user of the same group.
+_REPLY_MODE = 0o660
 
 
 class ZeromqTransport(Transport):
     """Keeps its socket for replies bound, because the sidecar probes that to see the executor live."""
 
-    def __init__(self, ipc_dir: str) -> None:
-        super().__init__(os.path.join(ipc_dir, "next"))
-        self._reply_path = new_reply_path(ipc_dir)
+    def __init__(self, ipc_dir: str, reply_path: str, is_quiet: bool) -> None:
+        super().__init__(os.path.join(ipc_dir, "next"), is_quiet)
+        self._reply_path = reply_path
         if len(os.fsencode(self._reply_path)) > zmq.IPC_PATH_MAX_LEN:
             raise CannotServe(
                 f"{ipc_dir} is too long for ZeroMQ; use --transport call, or a shorter path"
@@ -67,10 +66,7 @@ class ZeromqTransport(Transport):
         return exchange.received[0]
 
     def leave_to_parent(self) -> None:
-        # The numbers stay taken, because ZeroMQ's objects may close them later.
-        with open(os.devnull) as nothing:
-            while self._listeners:
-                os.dup2(nothing.fileno(), self._listeners.pop(), inheritable=False)
+        forks.release(self._listeners)
 
     def close(self) -> None:
         with contextlib.suppress(OSError):
@@ -98,25 +94,10 @@ class ZeromqTransport(Transport):
         """Bind the socket for replies, also again if a restart has emptied the sidecar's directory."""
         while not os.path.exists(self._reply_path):
             try:
-                bind_replies(self._replies, self._reply_path)
-                self._listeners = _sockets_at(self._reply_path)
+                reply_sockets.remove_dead(os.path.dirname(self._reply_path))
+                self._replies.bind(f"ipc://{self._reply_path}")
+                os.chmod(self._reply_path, _REPLY_MODE)
+                self._listeners = forks.listeners_at(self._reply_path)
             except (zmq.ZMQError, FileNotFoundError) as error:
                 self._say_waiting(error)
                 time.sleep(RETRY_S)
-
-
-def _sockets_at(path: str) -> List[int]:
-    """Find the file descriptors that listen at a path. ZeroMQ does not tell them."""
-    found = []
-    for descriptor in map(int, os.listdir("/proc/self/fd")):
-        # A descriptor may have been closed since the listing.
-        with suppress_own(OSError):
-            if stat.S_ISSOCK(os.fstat(descriptor).st_mode) and _listens_at(descriptor, path):
-                found.append(descriptor)
-    return found
-
-
-def _listens_at(descriptor: int, path: str) -> bool:
-    with socket.fromfd(descriptor, socket.AF_UNIX, socket.SOCK_STREAM) as copy:
-        is_listening = copy.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
-        return bool(is_listening and copy.getsockname() == path)

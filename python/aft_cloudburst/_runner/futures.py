@@ -1,0 +1,20 @@
+"""Recognizes the futures of calls, by the forms that the scheduler gives their keys and their errors."""
+
+import re
+from typing import Any, Optional
+
+_KEY = re.compile(r"aft-future-.*|[0-9a-f]{8}-[0-9a-f]{4}-8af7-[0-9a-f]{4}-[0-9a-f]{12}")
+_ERROR_PREFIX = "ERROR: "
+
+
+def is_future(key: str) -> bool:
+    """Whether a scheduler has made this key for a call."""
+    return _KEY.fullmatch(key) is not None
+
+
+def error_in(key: str, value: Any) -> Optional[str]:
+    """Give the text of the error if this is the future of a call that has failed."""
+    is_pair = type(value) is tuple and tuple(map(type, value)) == (str, bytes)
+    if is_pair and value[0].startswith(_ERROR_PREFIX) and is_future(key):
+        return str(value[0][len(_ERROR_PREFIX) :])
+    return None

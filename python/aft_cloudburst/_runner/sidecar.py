@@ -1,0 +1,73 @@
+"""The connections of one process to its sidecar. Each one is a sender with a number of its own."""
+
+from typing import Any, List
+
+from . import forks, reply_sockets
+from .messages import ExecutorReply, ExecutorRequest
+from .options import Options, random_number
+from .transport import CallTransport, ConnectionLost, Exchange, Transport
+
+
+class Connection:
+    """Only one thread at a time may use it."""
+
+    def __init__(self, transport: Transport, executor: int) -> None:
+        self.transport = transport
+        self._executor = executor
+        self._sender = random_number()
+        self._accesses = 0
+
+    def new_request(self) -> Any:
+        """Make an ``ExecutorRequest`` that only names its sender."""
+        request = ExecutorRequest()
+        request.sender = self._sender
+        request.executor = self._executor
+        return request
+
+    def new_access(self, task: int) -> Any:
+        """Make a request with the next ``Access``."""
+        request = self.new_request()
+        self._accesses += 1
+        access = request.access
+        access.task = task
+        access.number = self._accesses
+        return request
+
+    def inquire(self, departs: bool) -> Any:
+        """Give the ``ExecutorState``. Waits for as long as there is no sidecar."""
+        request = self.new_request()
+        request.inquiry.departs = departs
+        while True:
+            try:
+                reply = self.transport.complete(Exchange(request.SerializeToString()))
+            except ConnectionLost:
+                continue
+            return ExecutorReply.FromString(reply).state
+
+
+class Sidecar:
+    """Opens connections, and keeps them from forked children."""
+
+    def __init__(self, options: Options, process_number: int) -> None:
+        self._options = options
+        self._reply_prefix = reply_sockets.prefix_of_process(options, process_number)
+        self._transports: List[Transport] = []
+        forks.at_fork(in_child=self._leave_to_parent)
+
+    def connect(self, is_quiet: bool = True) -> Connection:
+        """Open a connection, which lasts as long as the process."""
+        transport = self._new_transport(is_quiet)
+        self._transports.append(transport)
+        return Connection(transport, self._options.executor)
+
+    def _new_transport(self, is_quiet: bool) -> Transport:
+        if self._options.transport == "call":
+            return CallTransport(self._options.ipc_dir, is_quiet)
+        from .zeromq import ZeromqTransport
+
+        reply_path = reply_sockets.new_path(self._reply_prefix)
+        return ZeromqTransport(self._options.ipc_dir, reply_path, is_quiet)
+
+    def _leave_to_parent(self) -> None:
+        for transport in self._transports:
+            transport.leave_to_parent()
