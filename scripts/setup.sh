@@ -209,9 +209,11 @@ want_python36() {
     local python made=$target/venv36
     for python in python3.6 "${PYENV_ROOT:-${HOME:-}/.pyenv}"/versions/3.6*/bin/python; do
         "$python" -c '' 2>/dev/null || continue
-        say "Installing protobuf 3.6.1 and pyzmq 17.1.2 for Python 3.6 into $made (pip)"
+        say "Installing protobuf 3.6.1, pyzmq 17.1.2 and cloudpickle 0.6.1 for Python 3.6 into $made (pip)"
         "$python" -m venv --clear "$made" || continue
         "$made/bin/pip" install -q --disable-pip-version-check --only-binary :all: protobuf==3.6.1 pyzmq==17.1.2 || continue
+        # It is apart from the others, because most tests show that an executor can do without it.
+        "$made/bin/pip" install -q --disable-pip-version-check --target "$made/pinned" cloudpickle==0.6.1 || continue
         export AFT_TEST_PYTHON36=$made/bin/python
         return
     done

@@ -1,109 +1,86 @@
-"""Deploys a DAG together with its functions."""
+"""Deploys an application, lists its versions, and rolls it back."""
 
-import hashlib
-import os
-import time
-from importlib import import_module
-from typing import Any, Iterable, Mapping, Sequence
+import json
+from typing import Any, Dict, Iterable, List, Mapping, Optional, Sequence
 
-import zmq
+from . import channel
+from .dags import Dag, check_name
+from .release import make_release
 
-from .._protocol import control, versions
-from .._protocol.versions import Manifest, Progress
-from .._upstream import ports
-from .._upstream.code_pickles import by_value
-from .code_digest import digest_of_code
-
-_POLL_S = 0.02
-#: A request is repeated after this time, because the scheduler may have restarted.
-_REPEAT_MS = 5000
-#: The pin of a registered function can block a scheduler for 70 s.
-_SILENT_S = 90.0
+_VERSION_MAX = 2**32 - 1
 
 
 def deploy(
-    connection: Any, name: str, functions: Mapping[str, Any], connections: Iterable[Sequence[str]] = ()
+    connection: Any,
+    name: str,
+    functions: Mapping[str, Any],
+    connections: Iterable[Sequence[str]] = (),
+    *,
+    gpu_functions: Iterable[str] = (),
+    batching_functions: Iterable[str] = (),
+    invalid_results: Optional[Mapping[str, Iterable[Any]]] = None,
+    isolation: Optional[str] = None,
+    include: Iterable[Any] = (),
 ) -> int:
-    """Make this code the current version of a DAG, and return the number of that version.
+    """Deploy an application that has one DAG of the same name, and return the number of its version.
 
-    ``functions`` has what ``register`` takes, by name, and ``connections`` is that of ``register_dag``.
-    Calls that have begun finish on their version. If the current version has the same code, nothing
-    changes. Raises ``ValueError`` or ``TypeError`` for what is no DAG, and ``RuntimeError`` with the
-    cause if the deployment fails, in which case the earlier version stays.
+    See ``Dag`` for the arguments, and ``deploy_application`` for ``include`` and for the errors.
     """
-    if not isinstance(functions, Mapping):
-        raise TypeError("functions must be a dict that has each function under its name")
-    manifest = Manifest(name, list(functions), [_link(one) for one in connections])
-    manifest.check()
-    code = [_serialized(function, functions[function]) for function in functions]
-    digest = hashlib.sha256(manifest.encode())
-    messages = import_module("cloudburst.shared.proto.cloudburst_pb2")
-    for body in code:
-        digest.update(digest_of_code(messages.Value.FromString(body).body))
-    bodies = [manifest._replace(digest=digest.hexdigest()).encode(), *code]
-    progress = _follow(connection, messages, bodies)
-    if progress.state == versions.FAILED:
-        raise RuntimeError(f"cannot deploy {name!r}: {progress.why}")
-    return progress.number
+    dag = Dag(
+        functions,
+        connections,
+        gpu_functions=gpu_functions,
+        batching_functions=batching_functions,
+        invalid_results=invalid_results,
+        isolation=isolation,
+    )
+    check_name(name)
+    return deploy_application(connection, name, {name: dag}, include=include)
 
 
-def _link(connection: Any) -> Any:
-    is_pair = isinstance(connection, (tuple, list)) and len(connection) == 2
-    if not (is_pair and all(isinstance(name, str) for name in connection)):
-        raise TypeError(f"a connection must be a pair of names, and not {connection!r:.100}")
-    return tuple(connection)
+def deploy_application(
+    connection: Any, name: str, dags: Mapping[str, Dag], *, include: Iterable[Any] = ()
+) -> int:
+    """Make these DAGs and their source the current version of an application, and return its number.
+
+    The DAGs switch together, and calls that have begun finish on their version. The same source keeps its
+    number. ``include`` lists further modules, and paths of further files or directories.
+
+    Raises ``ValueError`` or ``TypeError`` for what cannot be deployed, before anything is sent. Raises
+    ``RuntimeError`` with the cause if the deployment fails, in which case the earlier version stays.
+    """
+    check_name(name)
+    if not (isinstance(dags, Mapping) and all(isinstance(dag, Dag) for dag in dags.values())):
+        raise TypeError("dags must be a dict that has each aft_cloudburst.Dag under its name")
+    if not dags:
+        raise ValueError("an application needs at least one DAG; delete_dag removes the last one")
+    for dag_name in dags:
+        check_name(dag_name)
+    command = channel.Command(deploy=make_release(name, dags, include))
+    number: int = channel.run(connection, command).version
+    return number
 
 
-def _serialized(name: str, function: Any) -> bytes:
-    is_pair = isinstance(function, tuple) and len(function) == 2
-    is_class = is_pair and isinstance(function[0], type) and isinstance(function[1], tuple)
-    if not (is_class or (callable(function) and not isinstance(function, type))):
-        raise TypeError(
-            f"{name!r} must be a function, or the pair of a class and a tuple of its arguments; "
-            "conditional, batching and GPU functions need register_dag"
-        )
-    client = import_module("cloudburst.client.client")
-    with by_value([function]):
-        body: bytes = client.serializer.dump(function)
-    return body
+def versions(connection: Any, name: str) -> List[Dict[str, Any]]:
+    """List the versions of an application, as ``python -m aft_cloudburst versions --json`` does."""
+    check_name(name)
+    listed: List[Dict[str, Any]] = json.loads(
+        channel.run(connection, channel.Command(versions=name)).json
+    )
+    return listed
 
 
-def _follow(connection: Any, messages: Any, bodies: Sequence[bytes]) -> Progress:
-    """Send a deployment, and wait for its end. Only the scheduler that has it knows its ticket."""
-    ticket = os.urandom(versions.TICKET_BYTES)
-    whole = ticket + messages.Arguments(values=[{"body": body} for body in bodies]).SerializeToString()
-    with _connect(connection) as socket:
-        body = whole
-        while True:
-            progress = _ask(socket, messages, body)
-            if progress.state in (versions.DONE, versions.FAILED):
-                return progress
-            body = whole if progress.state == versions.UNKNOWN else ticket
-            time.sleep(_POLL_S)
+def rollback(connection: Any, name: str, version: Optional[int] = None) -> int:
+    """Make a stored version of an application the current one, and return its number.
 
-
-def _connect(connection: Any) -> Any:
-    scheduler = connection.func_call_sock.getsockopt_string(zmq.LAST_ENDPOINT).rpartition(":")[0]
-    socket: Any = zmq.Context.instance().socket(zmq.REQ)
-    socket.linger = 0
-    socket.req_relaxed = socket.req_correlate = 1
-    socket.connect(f"{scheduler}:{ports.REGISTRATIONS}")
-    return socket
-
-
-def _ask(socket: Any, messages: Any, body: bytes) -> Progress:
-    until = time.monotonic() + _SILENT_S
-    socket.rcvtimeo = _REPEAT_MS
-    while time.monotonic() < until:
-        socket.send(messages.Function(name=versions.DEPLOY, body=body).SerializeToString())
-        try:
-            text = messages.GenericResponse.FromString(socket.recv()).response_id
-        except zmq.Again:
-            # A large request may only be slow. A scheduler that lacks it says so.
-            body = body[: versions.TICKET_BYTES]
-            continue
-        if not text.startswith(versions.PROGRESS_AT):
-            return Progress(versions.FAILED, why="the scheduler needs the adapter, 0.9.0 or newer")
-        return Progress(*control.unpack(text[len(versions.PROGRESS_AT) :].encode()))
-    why = f"the scheduler has been silent for {_SILENT_S:g} s; it may have deployed it, so try again"
-    return Progress(versions.FAILED, why=why)
+    By default, that is the version which was current before the present one. Raises ``RuntimeError``
+    with the cause if there is no such version, or if the executors cannot load it.
+    """
+    check_name(name)
+    if version is not None and type(version) is not int:
+        raise TypeError(f"version must be a number, and not {version!r:.100}")
+    if version is not None and not 0 < version <= _VERSION_MAX:
+        raise ValueError(f"there is no version {version}; versions count from 1")
+    command = channel.Command(rollback=channel.Rollback(application=name, version=version))
+    number: int = channel.run(connection, command).version
+    return number

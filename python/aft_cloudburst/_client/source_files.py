@@ -53,7 +53,7 @@ class SourceFiles:
                 if not isinstance(entry, ModuleType):
                     self._include_path(entry)
             self._cleanup = self._cleanup.pop_all()
-        self.modules = {module for path in self._files for module in _modules_in(path)}
+        self.modules = {module for path in self._files for module in _modules_in(path)} - {SCRIPT}
         return self
 
     def __exit__(self, *_: Any) -> None:

@@ -93,11 +93,11 @@ class StandIns:
         name = self._names.name_of(value)
         if name is not None:
             return recipe_for(*name)
-        if kind is types.FunctionType and not is_found_by_name(value):
+        if kind is types.FunctionType and _is_copied(value):
             return self._with_globals_of_module(value)
         if kind is types.CodeType:
             return self._with_file_name(value)
-        if kind is _CACHE and (value.__module__ == SCRIPT or not is_found_by_name(value)):
+        if kind is _CACHE and _is_copied(value):
             return _empty_cache(value)
         if kind in _LOCKS:
             return Recipe(operator.methodcaller(_LOCKS[kind]), recipe_for("threading"))
@@ -151,6 +151,10 @@ def _globals_of(modules: Iterable[str]) -> Globals:
                 if not name.startswith("__"):
                     found.setdefault(id(value), (module, name))
     return found
+
+
+def _is_copied(function: Any) -> bool:
+    return function.__module__ == SCRIPT or not is_found_by_name(function)
 
 
 def _path_in_application(file: str) -> str:

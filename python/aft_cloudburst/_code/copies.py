@@ -27,7 +27,9 @@ class Copies:
         """Whether the pickle is in the middle of a copy that the reader does not need."""
         return bool(self._originals)
 
-    def make_class(self, make: Any, metaclass: Any, name: str, bases: Any, members: Any, *rest: Any) -> type:
+    def make_class(
+        self, make: Any, metaclass: Any, name: str, bases: Any, members: Any, *rest: Any
+    ) -> type:
         """Take the place of cloudpickle's function for an empty class."""
         tracking_id, *extra = rest
         module = members.get("__module__") or self._next_module(name)

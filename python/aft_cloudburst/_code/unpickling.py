@@ -89,7 +89,9 @@ class _Names:
         if own is not None:
             return own
         if module == SCRIPT and self._classes.is_executor:
-            raise MissingClass(module, name, "the function has not come with this class of a main script")
+            raise MissingClass(
+                module, name, "the function has not come with this class of a main script"
+            )
         try:
             return find_imported(module, name)
         except (ImportError, AttributeError) as error:
@@ -160,7 +162,9 @@ class _Script:
         self.__classes = classes
 
     def __getattr__(self, qualname: str) -> Any:
-        found = self.__classes.own(SCRIPT, qualname) or attribute_of(self.__classes.module(SCRIPT), qualname)
+        found = self.__classes.own(SCRIPT, qualname) or attribute_of(
+            self.__classes.module(SCRIPT), qualname
+        )
         if found is None:
             raise MissingClass(SCRIPT, qualname, "the reader has no such class of a main script")
         return found
