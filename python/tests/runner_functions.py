@@ -1,6 +1,8 @@
 """The functions that the tests give to the executor. They are pickled by name, and run in Python 3.6."""
 
 import contextlib
+import ctypes
+import multiprocessing
 import os
 import signal
 import sys
@@ -52,12 +54,93 @@ def ignore_everything(library):
     return "done"
 
 
+def first(library, argument):
+    return argument
+
+
+def put_then_return(library, result):
+    library.put("key", 1)
+    return result
+
+
+def add_columns(library, lefts, rights):
+    return [left + right for left, right in zip(lefts, rights)]  # noqa: B905
+
+
+def put_and_ignore_errors(library, column):
+    with contextlib.suppress(BaseException):
+        library.put("key", 1)
+    return column
+
+
+def count_in(library, counters):
+    counters[0] += 1
+    return counters[0]
+
+
+def poll(library, key):
+    while library.get(key) is None:
+        pass
+
+
+def process(library):
+    return os.getpid()
+
+
+def wait_for(path):
+    while not os.path.exists(path):
+        time.sleep(0.005)
+
+
+class Counter:
+    """Its constructor puts a key, and leaves a thread that puts each time that the test asks."""
+
+    def __init__(self, library, directory):
+        self.runs = 0
+        self.directory = directory
+        library.put("constructed", 1)
+        threading.Thread(target=self.in_background, args=(library,)).start()
+
+    def in_background(self, library):
+        for key in ("between", "during"):
+            wait_for(os.path.join(self.directory, key))
+            library.put(key, 1)
+            os.mkdir(os.path.join(self.directory, key + " is put"))
+
+    def run(self, library, waits):
+        if waits:
+            os.mkdir(os.path.join(self.directory, "during"))
+            wait_for(os.path.join(self.directory, "during is put"))
+        self.runs += 1
+        return self.runs
+
+
 def keep_library(library):
+    library.attribute = "kept"
     kept.append(library)
 
 
 def use_kept_library(library):
-    return kept.pop().put("late", 1)
+    old = kept.pop()
+    old.put("own thread", 1)
+    errors = []
+    thread = threading.Thread(target=lambda: errors.extend(steps(old, [("put", "other thread", 1)])))
+    thread.start()
+    thread.join()
+    return len({old, library}) == 1, library.attribute, errors[0]
+
+
+def steps_with_inherited_library(script):
+    return steps(kept[-1], script)
+
+
+def use_pool(library, script):
+    library.put("before", 1)
+    kept.append(library)
+    with multiprocessing.get_context("fork").Pool(1) as pool:
+        results = pool.apply(steps_with_inherited_library, [script])
+    kept.pop().put("after", 1)
+    return results
 
 
 def show_kept(library):
@@ -117,13 +200,12 @@ def survive_a_timer(library, rounds):
 
 
 def fork(library):
-    """The child leaves the function with an exception or a result, after it has tried a get."""
+    """The child leaves the function with an exception or a result."""
     statuses = []
     for ending in (sys.exit, int):
         pid = os.fork()
         if pid == 0:
-            (error,) = steps(library, [("get", "a")])
-            return ending(7) if "not supported yet" in error else os._exit(9)
+            return ending(7)
         statuses.append(os.WEXITSTATUS(os.waitpid(pid, 0)[1]))
     return statuses
 
@@ -135,3 +217,41 @@ def leave_a_child(library, path):
         with contextlib.suppress(FileNotFoundError):
             while os.stat(path):
                 time.sleep(0.01)
+
+
+def move_away(library):
+    os.chdir("/")
+    os.environ["PWD"] = "/"
+
+
+def fork_in_c(library):
+    child = ctypes.PyDLL(None).fork()
+    if not child:
+        time.sleep(3600)
+    return child
+
+
+def exit_in_c(library):
+    ctypes.CDLL(None).exit(1)
+
+
+def leave_an_orphan():
+    """A whole program. A subreaper inherits orphans as the first process of a container does."""
+    from aft_cloudburst._runner.supervisor import supervise
+
+    pr_set_child_subreaper = 36
+    ctypes.CDLL(None).prctl(pr_set_child_subreaper, ctypes.c_ulong(1))
+    supervise()
+    reading, writing = os.pipe()
+    if not os.fork():
+        orphan = os.fork()
+        if orphan:
+            os.write(writing, b"%d" % orphan)
+        os._exit(0)
+    os.wait()
+    orphan = f"/proc/{int(os.read(reading, 20))}"
+    deadline = time.monotonic() + 30
+    while os.path.exists(orphan) and time.monotonic() < deadline:
+        time.sleep(0.01)
+    print("stays" if os.path.exists(orphan) else "reaped", flush=True)  # noqa: T201
+    os._exit(1)

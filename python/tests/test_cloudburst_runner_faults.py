@@ -4,7 +4,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
@@ -12,28 +11,13 @@ import pytest
 from aft_cloudburst._runner import configuration
 from aft_cloudburst._runner.messages import ExecutorReply
 from tests import runner_functions as functions
-from tests.runner_sidecar import PATIENCE_S, SETUPS, Scene, stored
-
-CALL = {name: setup for name, setup in SETUPS.items() if "call" in setup}
-
-
-def until(condition):
-    deadline = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.005)
-
-
-def on(setups):
-    return pytest.mark.parametrize("scene", setups.values(), ids=setups, indirect=True)
+from tests.runner_sidecar import CALL, PATIENCE_S, SETUPS, Scene, on, stored, until
 
 
 @pytest.fixture
-def scene(request, ipc_dir):
-    with Scene(*request.param, ipc_dir) as started:
-        started.start_sidecar()
-        started.receive()
-        yield started
+def scene(setup, ipc_dir):
+    with Scene(*setup, ipc_dir) as started:
+        yield started.connect()
 
 
 def interrupt(scene):
@@ -73,7 +57,7 @@ def test_a_refused_report_is_replaced_and_a_refused_executor_exits(scene):
 @on(SETUPS)
 def test_old_tasks_and_replies_are_ignored_and_an_interrupt_ends_the_executor(scene):
     task = scene.new_task(functions.echo)
-    scene.socket.send(scene.number + 7, ExecutorReply(refusal="not for you").SerializeToString())
+    scene.route.send(scene.number + 7, ExecutorReply(refusal="not for you").SerializeToString())
     scene.answer(task=task)
     assert scene.result == ()
     scene.answer(task=task)
@@ -105,7 +89,7 @@ def test_zeromq_repeats_requests_also_to_a_restarted_sidecar(scene):
     first = scene.start(functions.ignore_everything)
     number = scene.number
     # A service manager may empty the directory when the sidecar stops.
-    Path(scene.socket.address.removeprefix("ipc://")).unlink()
+    Path(scene.route.address.removeprefix("ipc://")).unlink()
     scene.start_sidecar()
     assert (scene.receive(with_repetitions=True), scene.number) == (first, number)
     scene.answer(ended="unknown task")
@@ -115,12 +99,12 @@ def test_zeromq_repeats_requests_also_to_a_restarted_sidecar(scene):
 @pytest.mark.parametrize("transport", ["call", "zeromq"])
 def test_the_executor_waits_for_its_sidecar(ipc_dir, transport):
     with Scene(sys.executable, transport, ipc_dir) as scene:
-        until(scene.log.read_text)
+        until(lambda: "waiting" in scene.log.read_text())
         scene.start_sidecar()
         assert scene.receive().next.last_task == 0
         scene.start(functions.echo)
-        (line,) = scene.log.read_text().splitlines()
-    assert line.startswith(f"waiting for a sidecar at {ipc_dir}")
+        _, line = scene.log.read_text().splitlines()
+    assert f"waiting for a sidecar at {ipc_dir}" in line
 
 
 @on(SETUPS)
@@ -144,15 +128,15 @@ def test_a_signal_loses_no_part_of_a_frame(scene):
     script = [("put", "large", large), ("get", "a"), ("get", "b")]
     scene.reply(task=scene.new_task(functions.survive_a_signal, str(scene.directory), script))
     # The put has begun, and is too large for the socket's buffer.
-    scene.socket.connection.recv(1, socket.MSG_PEEK)
+    scene.route.connection.recv(1, socket.MSG_PEEK)
     interrupt(scene)
     assert scene.receive().access.changes[0].value == stored(large)
     assert scene.give().access.keys == ["a"]
     reply = ExecutorReply(read={"entries": [{"key": "a", "value": stored(large)}]})
-    frame = scene.socket.frame(scene.number, reply.SerializeToString())
-    scene.socket.connection.sendall(frame[:-5])
+    frame = scene.route.frame(scene.number, reply.SerializeToString())
+    scene.route.connection.sendall(frame[:-5])
     interrupt(scene)
-    scene.socket.connection.sendall(frame[-5:])
+    scene.route.connection.sendall(frame[-5:])
     scene.receive()
     scene.give(b=stored(2))
     assert scene.result == ["TimeoutError: ", "TimeoutError: ", 2]
@@ -173,7 +157,7 @@ def test_a_child_does_not_hide_the_death_of_the_executor(scene):
     until(sign.exists)
     scene.process.kill()
     scene.process.wait()
-    assert not scene.socket.sees_executor()
+    assert not scene.route.sees_executor()
     sign.unlink()
 
 
@@ -183,6 +167,7 @@ def test_a_child_does_not_hide_the_death_of_the_executor(scene):
         ("", "ip is missing"),
         ("ip: [", "not valid YAML"),
         ("ip: 7", "ip must be"),
+        ("ip: a\nmgmt_ip: [b]\nexecutor: {thread_id: 0, scheduler_ips: ['::1']}", "mgmt_ip must be"),
         ("ip: a\nexecutor: 1", "executor.thread_id is missing"),
         ("ip: a\nexecutor: {thread_id: -1}", "executor.thread_id must be"),
         ("ip: a\nexecutor: {thread_id: 0, scheduler_ips: 127.0.0.1}", "executor.scheduler_ips must be"),
@@ -200,14 +185,26 @@ def test_a_configuration_may_have_ipv6_addresses(tmp_path):
     (tmp_path / "conf.yml").write_text(
         "ip: '::1'\nexecutor:\n  thread_id: '2'\n  scheduler_ips: ['::1', '[::1]:5015']"
     )
-    assert configuration.load(str(tmp_path / "conf.yml")) == ("::1", 2, ["::1", "[::1]:5015"])
+    assert configuration.load(str(tmp_path / "conf.yml")) == ("::1", 2, ["::1", "[::1]:5015"], None)
+
+
+def test_a_scheduler_needs_only_its_address(tmp_path):
+    file = tmp_path / "conf.yml"
+    file.write_text("ip: 127.0.0.1")
+    assert configuration.load_scheduler(str(file)) == ("127.0.0.1", None, "locality")
+    file.write_text("ip: a\nmgmt_ip: null\nscheduler: {routing_address: anna.example, policy: random}")
+    assert configuration.load_scheduler(str(file)) == ("a", "anna.example", "random")
+    file.write_text("ip: a\nscheduler: {policy: fastest}")
+    with pytest.raises(configuration.BadConfiguration, match=r"conf\.yml: the field scheduler\.policy"):
+        configuration.load_scheduler(str(file))
 
 
 def test_a_missing_configuration_gets_one_line(tmp_path):
     command = [
         sys.executable,
         "-m",
-        "aft_cloudburst._runner",
+        "aft_cloudburst",
+        "executor",
         tmp_path / "absent",
         "--ipc-dir",
         tmp_path,

@@ -83,10 +83,10 @@ class Management:
         forks.keep_from_children(forks.listeners_at(port))
         return listener
 
-    def _connect(self, context: Any, port: int) -> Any:
+    def _connect(self, context: Any, port: int, keeps_only_latest: bool = True) -> Any:
         pusher = context.socket(zmq.PUSH)
-        # Only the latest message waits for a server that is down.
-        pusher.conflate = True
+        # Messages then do not pile up for a server that is down, but closing the socket drops them.
+        pusher.conflate = keeps_only_latest
         pusher.ipv6 = ":" in self._mgmt_ip
         pusher.connect(_endpoint(self._mgmt_ip, port))
         return pusher
@@ -127,7 +127,7 @@ class Management:
         # The server counts these messages, and crashes on one too many. Only the end of a context waits
         # until a message is sent.
         context = zmq.Context()
-        departed = self._connect(context, _DEPARTED_PORT)
+        departed = self._connect(context, _DEPARTED_PORT, keeps_only_latest=False)
         departed.send_string(self._options.ip)
         context.destroy(linger=_DEPARTED_LINGER_MS)
         on_departure()
