@@ -10,7 +10,7 @@ from typing import Any, Callable, List, NamedTuple, Optional, TypeVar
 
 T = TypeVar("T")
 
-_HOST = re.compile(r"[\w.:%-]+", re.ASCII)
+_HOST_NAME = re.compile(r"[\w.-]+", re.ASCII)
 _POLICIES = "locality", "random"
 #: Cloudburst adds the thread id to the numbers of its ports, of which the highest here is 4050.
 _THREAD_ID_MAX = 65_535 - 4050
@@ -104,9 +104,16 @@ def _host(document: Any, name: str) -> Optional[str]:
     host = _optional(document, name)
     if host is None or host == "":
         return None
-    if not (isinstance(host, str) and _HOST.fullmatch(host)):
+    if not (isinstance(host, str) and _is_host(host)):
         raise ValueError(f"the field {name} must be an address or a host name, and not {host!r}")
     return host
+
+
+def _is_host(text: str) -> bool:
+    with contextlib.suppress(ValueError):
+        ipaddress.ip_address(text)
+        return True
+    return _HOST_NAME.fullmatch(text) is not None
 
 
 def _ip(document: Any) -> str:

@@ -13,20 +13,17 @@ class Connection:
 
     def __init__(self, transport: Transport, executor: int) -> None:
         self.transport = transport
-        self._executor = executor
-        self._sender = random_number()
+        #: A request that only names its sender. Parsing is the cheapest way to copy it.
+        self._names = ExecutorRequest(sender=random_number(), executor=executor).SerializeToString()
         self._accesses = 0
 
     def new_request(self) -> Any:
         """Make an ``ExecutorRequest`` that only names its sender."""
-        request = ExecutorRequest()
-        request.sender = self._sender
-        request.executor = self._executor
-        return request
+        return ExecutorRequest.FromString(self._names)
 
     def new_access(self, task: int) -> Any:
         """Make a request with the next ``Access``."""
-        request = self.new_request()
+        request = ExecutorRequest.FromString(self._names)
         self._accesses += 1
         access = request.access
         access.task = task

@@ -7,7 +7,7 @@ from typing import Any, Callable, NamedTuple, Optional
 from . import forks, log, raised
 from .interruptions import is_interruption
 from .library import Shared
-from .messages import PROTOCOL, ExecutorReply, Hello
+from .messages import PROTOCOL, ExecutorReply, ExecutorRequest, Hello
 from .options import Options
 from .outside_store import OutsideStore
 from .performer import Performer
@@ -43,13 +43,18 @@ class TaskLoop:
         self._connection = sidecar.connect(is_quiet=role.source_id is not None)
         self._shared = Shared(options, OutsideStore(sidecar, options.deadline_s))
         self._performer = Performer(self._shared, role.source_directory)
-        self._hello = Hello(
-            name=options.name,
-            schedulers=options.schedulers,
-            protocol=PROTOCOL,
-            source_id=role.source_id,
-            has_gpu=options.has_gpu or None,
+        introduction = self._connection.new_request()
+        introduction.next.hello.CopyFrom(
+            Hello(
+                name=options.name,
+                schedulers=options.schedulers,
+                protocol=PROTOCOL,
+                source_id=role.source_id,
+                has_gpu=options.has_gpu or None,
+            )
         )
+        #: What each ``Next`` has. Parsing is the cheapest way to copy it.
+        self._introduction: bytes = introduction.SerializeToString()
         self._pid = os.getpid()
         self._last_task = 0
         forks.at_fork(self._before_fork, self._in_child)
@@ -85,8 +90,7 @@ class TaskLoop:
 
     def _new_next(self) -> Any:
         """Make a ``Next`` without a report."""
-        request = self._connection.new_request()
-        request.next.hello.CopyFrom(self._hello)
+        request = ExecutorRequest.FromString(self._introduction)
         request.next.last_task = self._last_task
         return request
 
@@ -144,7 +148,9 @@ class TaskLoop:
         if failure is not None:
             request = self._new_failure(failure)
             _log_failure(task, request.next.report.raised)
-        elif request.next.report.HasField("returned"):
+        elif (store.waiting.changes or store.waiting.members) and request.next.report.HasField(
+            "returned"
+        ):
             store.waiting.fill(request.next.report)
         return request
 
