@@ -1,17 +1,17 @@
 """A repeated call has the fingerprint of the first one exactly if its arguments are equal."""
 
 import collections
+import hashlib
 import itertools
 import os
 import pickle
 import subprocess
 import sys
-from types import SimpleNamespace
 
 import cloudpickle
 import pytest
 
-from aft_cloudburst._protocol.fingerprints import by_bytes, by_value
+from aft_cloudburst._protocol.fingerprints import digest_by_value
 
 #: Prints the pickles of values, no two of which are equal.
 CLIENT = """
@@ -72,20 +72,19 @@ for value in [
 """
 
 
-def call_with(*bodies):
-    values = [SimpleNamespace(type=0, body=body) for body in bodies]
-    return SimpleNamespace(function_args={"f": SimpleNamespace(values=values)})
+def by_value(*bodies):
+    return digest_by_value(("f", 0, body) for body in bodies)
 
 
 def fingerprint(*values):
-    return by_value(call_with(*map(cloudpickle.dumps, values)))
+    return by_value(*map(cloudpickle.dumps, values))
 
 
 def test_a_restarted_client_has_the_same_fingerprints():
     def of_client(seed):
         environment = {**os.environ, "PYTHONHASHSEED": seed}
         printed = subprocess.check_output([sys.executable, "-c", CLIENT], env=environment, text=True)
-        return [by_value(call_with(bytes.fromhex(line))) for line in printed.split()]
+        return [by_value(bytes.fromhex(line)) for line in printed.split()]
 
     first = of_client("1")
     assert of_client("2") == first
@@ -106,11 +105,11 @@ def test_it_makes_no_difference_which_objects_are_identical():
 
 
 def test_no_code_of_an_argument_runs_and_no_module_is_needed(tmp_path):
-    assert by_value(call_with(b"\x80\x02cos\nmkdir\n(V%s/made\ntR." % bytes(tmp_path)))
+    assert by_value(b"\x80\x02cos\nmkdir\n(V%s/made\ntR." % bytes(tmp_path))
     assert not list(tmp_path.iterdir())
     absent = b"\x80\x02cabsent\nOrder\n)\x81}(%s%sub."
     one, other = b"Va\nK\x01", b"Vb\nK\x02"
-    assert by_value(call_with(absent % (one, other))) == by_value(call_with(absent % (other, one)))
+    assert by_value(absent % (one, other)) == by_value(absent % (other, one))
 
 
 @pytest.mark.parametrize(
@@ -123,12 +122,12 @@ def test_no_code_of_an_argument_runs_and_no_module_is_needed(tmp_path):
     ],
 )
 def test_what_a_value_does_not_show_counts_by_its_bytes(body):
-    assert by_value(call_with(body % 1)) != by_value(call_with(body % 2))
+    assert by_value(body % 1) != by_value(body % 2)
 
 
 def test_a_dense_graph_counts_by_its_bytes():
     nodes = [[number] for number in range(30)]
     for one, other in itertools.product(nodes, nodes):
         one.append(other)
-    call = call_with(pickle.dumps(nodes))
-    assert by_value(call) == by_bytes(call)
+    body = pickle.dumps(nodes)
+    assert by_value(body) == hashlib.sha256(b"'f' 0 %d %s" % (len(body), body)).digest()

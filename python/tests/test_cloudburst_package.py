@@ -8,29 +8,26 @@ import subprocess
 import sys
 from importlib.util import resolve_name
 from pathlib import Path
-from typing import Any
 
 import pytest
 from google.protobuf import descriptor_pb2
 
-from aft._wire import aft_pb2, anna_pb2, v1_pb2
+import aft
+from aft_cloudburst._client import anna_messages, channel
+from aft_cloudburst._code import messages as code_messages
 from aft_cloudburst._protocol import wire
-from aft_cloudburst._protocol.call_context import CallContext
 from aft_cloudburst._runner import messages
+from aft_cloudburst._version import VERSION
 
 PACKAGE = Path(wire.__file__).parents[1]
 PROTO = PACKAGE.parents[1] / "proto"
 #: The other packages that each package may import.
 MAY_IMPORT = {
     "_protocol": set(),
-    "_sidecar": {"_protocol"},
-    "_upstream": {"_protocol"},
-    "_transaction": {"_protocol", "_sidecar"},
-    "_executor": {"_protocol", "_sidecar", "_upstream", "_transaction"},
-    "_scheduler": {"_protocol", "_upstream"},
-    "_runner": {"_protocol", "_sidecar", "_upstream"},
-    "_front": {"_protocol", "_sidecar"},
-    "_client": {"_protocol", "_upstream"},
+    "_code": {"_protocol"},
+    "_runner": {"_protocol", "_code"},
+    "_client": {"_protocol", "_code"},
+    "_commands": {"_client", "_runner"},
 }
 
 
@@ -47,7 +44,7 @@ def imports_of(path):
 
 def test_imports_run_in_one_direction():
     assert {path.parent.name for path in PACKAGE.glob("*/__init__.py")} == set(MAY_IMPORT)
-    assert {path.stem for path in PACKAGE.glob("*.py")} == {"__init__", "__main__", "setup"}
+    assert {path.stem for path in PACKAGE.glob("*.py")} == {"__init__", "__main__", "_version", "setup"}
     for package, allowed in MAY_IMPORT.items():
         for path in (PACKAGE / package).rglob("*.py"):
             names = [name.split(".") for name in imports_of(path)]
@@ -63,52 +60,35 @@ def test_the_package_needs_no_more_than_python_3_6() -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_the_messages_are_those_of_the_proto_files() -> None:
-    def named(name: str) -> Any:
-        return next(getattr(one, name) for one in (v1_pb2, aft_pb2, anna_pb2) if hasattr(one, name))
-
-    for name in wire.SCHEMA:
-        for field in wire._CLASSES[name].DESCRIPTOR.fields:
-            expected = named(name).DESCRIPTOR.fields_by_name[field.name]
-            kind = field.TYPE_INT32 if expected.enum_type else expected.type
-            assert (field.number, field.type) == (expected.number, kind), field.full_name
-    for name, number in vars(wire).items():
-        if name.isupper() and isinstance(number, int):
-            assert number == named(name), name
+def test_the_release_is_that_of_the_client():
+    assert aft.__version__ == VERSION
 
 
 @pytest.mark.skipif(not (shutil.which("protoc") and PROTO.exists()), reason="protoc is not installed")
-def test_the_messages_of_the_runner_are_those_of_the_proto_files(tmp_path):
+def test_the_messages_are_those_of_the_proto_files(tmp_path):
     output = tmp_path / "descriptors"
-    command = ["protoc", f"-I{PROTO}", "--include_imports", f"-o{output}", "aft/calls.proto"]
+    names = ["aft/calls.proto", "aft/commands.proto", "anna.proto", "aft.proto"]
+    command = ["protoc", f"-I{PROTO}", "--include_imports", f"-o{output}", *names]
     subprocess.run(command, check=True)
     files = descriptor_pb2.FileDescriptorSet.FromString(output.read_bytes()).file
     outer = [message for file in files for message in file.message_type]
-    expected = {one.name: one for message in outer for one in (message, *message.nested_type)}
+    defined = [message for parent in outer for message in (parent, *parent.nested_type)]
 
     def form_of(field):
         if field.type == field.TYPE_ENUM:
             return field.name, field.number, field.label, field.TYPE_INT32, ""
         return field.name, field.number, field.label, field.type, field.type_name.rpartition(".")[2]
 
-    for name, made in messages.CLASSES.items():
-        ours = descriptor_pb2.DescriptorProto()
-        made.DESCRIPTOR.CopyToProto(ours)
-        assert set(map(form_of, ours.field)) <= set(map(form_of, expected[name].field)), name
+    for module in (messages, code_messages, channel, anna_messages):
+        for name, made in wire.classes_of(f"test_{module.__name__}", module.SCHEMA).items():
+            ours = descriptor_pb2.DescriptorProto()
+            made.DESCRIPTOR.CopyToProto(ours)
+            # Several packages may have a message of this name.
+            forms = [set(map(form_of, message.field)) for message in defined if message.name == name]
+            assert any(set(map(form_of, ours.field)) <= form for form in forms), name
+    (states,) = [enum for file in files for enum in file.enum_type if enum.name == "CommandState"]
+    for value in states.value:
+        assert getattr(channel, value.name.removeprefix("COMMAND_STATE_")) == value.number
     (encodings,) = [enum for file in files for enum in file.enum_type if enum.name == "Encoding"]
     for value in encodings.value:
         assert getattr(messages, value.name) == value.number
-
-
-def test_the_public_names_are_those_of_their_modules():
-    from aft_cloudburst import deploy, repair_serializer
-
-    assert deploy.__module__ == "aft_cloudburst._client.deploy"
-    assert repair_serializer.__module__ == "aft_cloudburst._upstream.compat"
-
-
-def test_a_context_travels_as_one_flat_object():
-    sent = 'aft3:{"scheduler": "10.0.0.7", "row": [["a", []]], "losses": 2, "asks_first": true}'
-    context = CallContext.decode(sent)
-    assert (context.ids.scheduler, context.retry.conflicts) == ("10.0.0.7", 2)
-    assert context.encode() == sent

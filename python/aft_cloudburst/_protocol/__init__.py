@@ -1,1 +1,1 @@
-"""What all processes share: messages, the state of a call, and errors. Imports no other package."""
+"""What clients and executors share: the classes of messages, and the fingerprints of values."""

@@ -7,10 +7,9 @@ of their class and their state. What cannot be compared in that way counts by it
 
 import hashlib
 import marshal
-from typing import Any, Callable, Dict, Iterable, Iterator, Tuple
+from typing import Any, Dict, Iterable, Tuple
 
 from .pickled_values import Described, describe
-from .session_tokens import encode
 
 _ATOMS = frozenset({type(None), bool, int, float, str, bytes})
 #: The last format of ``marshal`` that does not show which objects are identical.
@@ -24,32 +23,12 @@ _EXTRA_STEPS = 100_000
 Argument = Tuple[str, int, bytes]
 
 
-def by_value(call: Any) -> str:
-    """Give the fingerprint of a ``DagCall``."""
-    return encode(digest_by_value(_arguments_of(call)))
-
-
-def by_bytes(call: Any) -> str:
-    """Give the fingerprint under which the releases up to 0.8.0 have committed a ``DagCall``."""
-    return encode(_digest(_arguments_of(call), _bytes_of))
-
-
 def digest_by_value(arguments: Iterable[Argument]) -> bytes:
     """Give the fingerprint of a call's arguments as the sidecar stores it."""
-    return _digest(arguments, _value_of)
-
-
-def _arguments_of(call: Any) -> Iterator[Argument]:
-    for name in call.function_args:
-        for value in call.function_args[name].values:
-            yield name, value.type, value.body
-
-
-def _digest(arguments: Iterable[Argument], form_of: Callable[[bytes], bytes]) -> bytes:
     digest = hashlib.sha256()
     # The sort is stable, so the arguments of one function keep their order.
     for name, encoding, body in sorted(arguments, key=lambda argument: argument[0]):
-        digest.update(f"{name!r} {encoding} ".encode() + form_of(body))
+        digest.update(f"{name!r} {encoding} ".encode() + _value_of(body))
     return digest.digest()
 
 

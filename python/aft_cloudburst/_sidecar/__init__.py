@@ -1,1 +1,0 @@
-"""The requests to the sidecar, and their transports."""

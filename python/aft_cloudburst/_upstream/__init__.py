@@ -1,1 +1,0 @@
-"""All that depends on the inner structure of Cloudburst and of Anna's client."""
