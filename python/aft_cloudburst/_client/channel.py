@@ -2,9 +2,8 @@
 
 import os
 import time
+from importlib import import_module
 from typing import Any, Optional
-
-import zmq
 
 from .._protocol import wire
 
@@ -103,7 +102,7 @@ def run(connection: Any, command: Any) -> Any:
     This gives the command its ticket. Raises ``CommandFailed``, which names the command and the cause.
     """
     if "_aft_channel" not in vars(connection):
-        endpoint = connection.func_call_sock.getsockopt_string(zmq.LAST_ENDPOINT)
+        endpoint = connection.func_call_sock.getsockopt_string(_zmq().LAST_ENDPOINT)
         host = endpoint[len("tcp://") :].rpartition(":")[0]
         connection._aft_channel = _Channel(connection.func_call_sock.context, host, REGISTRATIONS_PORT)
     return connection._aft_channel.run(command, timeout_s=None)
@@ -111,7 +110,7 @@ def run(connection: Any, command: Any) -> Any:
 
 def run_at(scheduler: str, command: Any, timeout_s: float) -> Any:
     """Do the same at the address of a scheduler, and give up after a time."""
-    channel = _Channel(zmq.Context.instance(), scheduler, COMMANDS_PORT)
+    channel = _Channel(_zmq().Context.instance(), scheduler, COMMANDS_PORT)
     with channel.socket:
         return channel.run(command, timeout_s)
 
@@ -122,7 +121,7 @@ class _Channel:
     def __init__(self, context: Any, host: str, port: int) -> None:
         self._host = host
         self._port = port
-        self.socket = context.socket(zmq.REQ)
+        self.socket = context.socket(_zmq().REQ)
         self.socket.linger = 0
         self.socket.req_relaxed = self.socket.req_correlate = 1
         self.socket.connect(f"tcp://{host}:{port}")
@@ -166,8 +165,13 @@ class _Channel:
         self.socket.rcvtimeo = max(1, round(wait_s * 1000))
         try:
             return CommandReply.FromString(self.socket.recv())
-        except zmq.Again:
+        except _zmq().Again:
             return None
+
+
+def _zmq() -> Any:
+    """Import pyzmq late, because each worker imports this module, and most never need that library."""
+    return import_module("zmq")
 
 
 def _prepare(command: Any) -> Any:

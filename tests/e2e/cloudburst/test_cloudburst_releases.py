@@ -1,4 +1,4 @@
-"""This release meets the clients of 0.9.0, and the local cluster that it has left."""
+"""The clients of 0.9.0, and a local cluster that it has left, work with this release."""
 
 import json
 import pickle

@@ -117,8 +117,8 @@ def test_a_backup_and_clients_can_use_the_clusters_anna_directly(cluster):
 import subprocess
 connection.put_object("lamps", 12)
 anna = os.environ["CLOUDBURST_ANNA"]
-backup = ["backup", "--known-keys-only", "--storage", "anna", "--anna-routing", anna, "--ip", "127.0.0.1"]
-subprocess.run(["aft", *backup, "backup"], stdout=subprocess.DEVNULL, check=True)
+store = ["--storage", "anna", "--anna-routing", anna, "--ip", "127.0.0.1"]
+subprocess.check_output(["aft", "backup", "--known-keys-only", *store, "backup"])
 print(connection.get_object("lamps"), anna, *connection.kvs_client.address_cache["lamps"])
 """
     lamps, anna, replica = cluster.output_of(CONNECT + program)
