@@ -7,6 +7,7 @@ import cloudpickle
 import pytest
 
 from aft_cloudburst._code import client, pickles, references
+
 from .cloudburst_releases import OLD_PYTHON, Project, needs_old_python, on_each_python
 
 CART = """
@@ -231,3 +232,16 @@ def test_a_client_gets_its_own_bytes_back(body):
 def test_values_of_each_protocol_load(protocol):
     value = {"a": [1, 2.5, b"\x93", {3}], "b": complex(1, 2), "c": type(None)}
     assert pickles.loads(cloudpickle.dumps(value, protocol), None) == value
+
+
+def test_an_object_with_slots_that_a_copy_of_its_class_has_stored_is_read_by_the_original(tmp_path):
+    project = Project(tmp_path)
+    project.write(
+        "shop.py", "class Slim:\n    __slots__ = ['size']\ndef read(store): return store.get('a').size"
+    )
+    project.client("import shop; cloudpickle.register_pickle_by_value(shop); put('class', shop.Slim)")
+    project.client(
+        "slim = cloudpickle.loads(file('class').read_bytes())(); slim.size = 3; put('a', slim)"
+    )
+    project.client("import shop; release({'read': shop.read})")
+    assert project.executor("print(read())") == "3"

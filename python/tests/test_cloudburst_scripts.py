@@ -138,3 +138,65 @@ def test_two_registrations_of_one_script_have_their_own_globals(tmp_path, python
     project = Project(tmp_path, python)
     project.script("for FEE in 1, 2: register(lambda store: FEE, str(FEE))")
     assert project.executor("first, second = map(registered, '12'); print(first(), second())") == "1 2"
+
+
+def test_objects_of_each_kind_of_class_pass_between_a_script_and_its_functions(tmp_path):
+    program = """
+        import abc, collections, dataclasses, enum, typing
+        Point = collections.namedtuple("Point", "x y")
+        T = typing.TypeVar("T")
+
+        class Row(typing.NamedTuple):
+            number: int
+
+        class Shape(abc.ABC):
+            def __eq__(self, other):
+                return type(other) is type(self)
+
+        class Box(Shape, typing.Generic[T]):
+            @property
+            def size(self):
+                return 1
+
+        @dataclasses.dataclass(frozen=True)
+        class Order:
+            class State(enum.IntFlag):
+                PAID = 1
+                SENT = 2
+            state: State
+
+        class Slim(Shape):
+            __slots__ = ("weight",)
+            def __init__(self):
+                self.weight = 1
+
+        class Bare:
+            __slots__ = ("weight",)
+            def __init__(self):
+                self.weight = 1
+            def __eq__(self, other):
+                return type(other) is Bare and other.weight == 1
+
+        class Refusal(Shape, Exception):
+            pass
+
+        def values():
+            order = Order(Order.State.PAID | Order.State.SENT)
+            return [Point(1, 2), Row(3), Box(), order, Slim(), Bare(), Refusal(), Order]
+
+        def is_known(found):
+            return found == values() and list(map(type, found)) == list(map(type, values()))
+
+        def run(store):
+            store.put("result", values())
+            return is_known(store.get("argument")), is_known(store.get("result"))
+
+        if file("result").exists():
+            print(is_known(get("result")))
+        put("argument", values())
+        release({"run": run})
+    """
+    project = Project(tmp_path)
+    project.script(program)
+    assert project.executor("print(*run())") == "True True"
+    assert project.script(program) == "True"

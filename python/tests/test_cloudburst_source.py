@@ -8,6 +8,7 @@ import pytest
 
 import aft_cloudburst
 from aft_cloudburst._code import source
+
 from .cloudburst_releases import OLD_PYTHON, Project, needs_old_python, on_each_python
 
 RUN = "def run(store): return 1"
@@ -213,7 +214,8 @@ def test_each_change_gives_another_digest(tmp_path):
         import shop
         from aft_cloudburst import Dag
         def digest(name="a", function="f", **options):
-            return make_release("app", {name: Dag({function: shop.run, "g": shop.run}, **options)}, ()).digest
+            dag = Dag({function: shop.run, "g": shop.run}, **options)
+            return make_release("app", {name: dag}, ()).digest
         digests = [digest(), digest("b"), digest(function="h"), digest(connections=[("f", "g")])]
         digests += [digest(gpu_functions=["f"]), digest(batching_functions=["f"])]
         digests += [digest(invalid_results={"f": results}) for results in ([], [None], ["a"], [b"a"])]

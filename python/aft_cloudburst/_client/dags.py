@@ -15,8 +15,8 @@ class Dag:
     """One DAG of an application.
 
     ``functions`` has what ``register`` takes, by name. ``connections``, ``gpu_functions`` and
-    ``batching_functions`` are those of ``register_dag``. ``invalid_results`` makes functions conditional:
-    it has a list for each, with the results that end its branch. ``isolation`` is the level of the DAG's
+    ``batching_functions`` are those of ``register_dag``. ``invalid_results`` has a list for each
+    conditional function, with the results that end its branch. ``isolation`` is the level of the DAG's
     calls, by default that of the sidecars. Raises ``ValueError`` or ``TypeError`` for what is no DAG.
     """
 

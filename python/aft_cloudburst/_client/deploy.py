@@ -43,8 +43,8 @@ def deploy_application(
 ) -> int:
     """Make these DAGs and their source the current version of an application, and return its number.
 
-    The DAGs switch together, and calls that have begun finish on their version. The same source keeps its
-    number. ``include`` lists further modules, and paths of further files or directories.
+    The DAGs switch together, and calls that have begun finish on their version. The same source keeps
+    its number. ``include`` lists further modules, and paths of further files or directories.
 
     Raises ``ValueError`` or ``TypeError`` for what cannot be deployed, before anything is sent. Raises
     ``RuntimeError`` with the cause if the deployment fails, in which case the earlier version stays.

@@ -123,6 +123,6 @@ def _check_size(application: str, total: int, sizes: Mapping[str, int]) -> None:
     parts = ", ".join(f"{part} ({sizes[part]:,} bytes)" for part in largest)
     raise ValueError(
         f"cannot deploy {application!r}: it has {total:,} bytes, and the limit is "
-        f"{source.BYTES_MAX >> 20} MiB; store large data with put_object, or install it on the executors. "
-        f"The largest parts are {parts}"
+        f"{source.BYTES_MAX >> 20} MiB; store large data with put_object, or install it on the "
+        f"executors. The largest parts are {parts}"
     )

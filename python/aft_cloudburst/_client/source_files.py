@@ -1,4 +1,4 @@
-"""Chooses the files of a release. docs/cloudburst/versions.md states the rule, and no import is parsed."""
+"""Chooses the files of a release. The rule is in docs/cloudburst/versions.md, and parses no import."""
 
 import contextlib
 import os
@@ -175,8 +175,8 @@ class SourceFiles:
         self._entries_left -= len(names)
         if self._entries_left < 0:
             raise ValueError(
-                f"the application has more than {_ENTRIES_MAX:,} files and directories, the last of them "
-                f"in {directory}; move it to a directory of its own"
+                f"the application has more than {_ENTRIES_MAX:,} files and directories, the last "
+                f"of them in {directory}; move it to a directory of its own"
             )
         return [directory / name for name in sorted(names) if name[0] != "." and name != "__pycache__"]
 

@@ -16,7 +16,7 @@ class Classes:
     is_executor = True
 
     def __init__(self) -> None:
-        #: The classes from the function's pickle, by module and name. ``None`` if several have that name.
+        #: The classes from the function's pickle, by module and name. ``None`` if several share it.
         self._own: Dict[Tuple[str, str], Optional[type]] = {}
         #: For each class of the script that the function does not mention: what loads it.
         self._spare: Dict[str, Callable[[], None]] = {}
@@ -71,7 +71,7 @@ class Classes:
         return None if name == SCRIPT and self.is_executor else import_module(name)
 
     def original_of(self, module: str, name: str, is_qualified: bool) -> Optional[type]:
-        """Find the class that a copy stands for. Unless its name is qualified, it may be a nested one."""
+        """Find the class that a copy stands for. A name that is not qualified may be nested."""
         own = self.own(module, name if is_qualified else self._full_name(module, name))
         if own is not None or (module, name) in self._own:
             return own

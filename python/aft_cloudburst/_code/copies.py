@@ -1,7 +1,7 @@
 """Decides what becomes of the classes that a pickle carries as copies.
 
-Cloudpickle writes such a class in two steps: it makes an empty class, and then sets its attributes. For a
-class that the reader has, the first step gives the reader's class, and the second one is dropped.
+Cloudpickle writes such a class in two steps: it makes an empty class, and then sets its attributes. If
+the reader has that class, the first step gives the reader's class, and the second one is dropped.
 """
 
 import functools
@@ -18,9 +18,14 @@ class Copies:
     def __init__(self, pickled: bytes, classes: Classes) -> None:
         self._pickled = pickled
         self._classes = classes
-        self._modules: Optional[Dict[str, List[str]]] = None
+        self._outlines: Optional[Dict[str, List[survey.Outline]]] = None
         #: The reader's classes whose copies the pickle has begun, and has not yet completed.
         self._originals: Set[type] = set()
+        #: Whether a class has slots. A named tuple has only an empty list of them.
+        self.has_slots = False
+        if b"__slots__" in pickled and b"_make_skeleton_class" in pickled:
+            self._outlines = survey.outlines_of(pickled)
+            self.has_slots = any(outline.slots for same in self._outlines.values() for outline in same)
 
     @property
     def is_dropping(self) -> bool:
@@ -32,7 +37,12 @@ class Copies:
     ) -> type:
         """Take the place of cloudpickle's function for an empty class."""
         tracking_id, *extra = rest
-        module = members.get("__module__") or self._next_module(name)
+        needs_outline = "__module__" not in members or self.has_slots
+        outline = self._next_outline(name) if needs_outline else survey.Outline()
+        module = members.get("__module__", outline.module)
+        # Without its slots, a copy would write objects that the original class cannot read.
+        if outline.slots and isinstance(outline.slots, (str, tuple, list)):
+            members = {**members, "__slots__": outline.slots}
         new = functools.partial(make, metaclass, name, bases, members, None, *extra)
         return self._begin(_Copy(module, name, False, bases, tracking_id), new)
 
@@ -45,7 +55,7 @@ class Copies:
     def call_metaclass(self, metaclass: Any, name: str, bases: Any, members: Any) -> type:
         """Take the place of the call with which its first versions make an empty class."""
         new = functools.partial(metaclass, name, bases, members)
-        return self._begin(_Copy(self._next_module(name), name, False, bases, None), new)
+        return self._begin(_Copy(self._next_outline(name).module, name, False, bases, None), new)
 
     def fill(self, fill: Any, begun: type, state: Any) -> Any:
         """Take the place of its function that sets the attributes."""
@@ -75,11 +85,11 @@ class Copies:
         copy_under(copy.tracking_id, made)
         return made
 
-    def _next_module(self, name: str) -> str:
-        if self._modules is None:
-            self._modules = survey.modules_of_copies(self._pickled)
-        modules = self._modules.get(name)
-        return modules.pop(0) if modules else ""
+    def _next_outline(self, name: str) -> survey.Outline:
+        if self._outlines is None:
+            self._outlines = survey.outlines_of(self._pickled)
+        outlines = self._outlines.get(name)
+        return outlines.pop(0) if outlines else survey.Outline()
 
 
 class OwnCopies(Copies):

@@ -25,7 +25,7 @@ def load(code: bytes) -> Loaded:
     if message.python and message.python != PYTHON:
         raise RuntimeError(
             f"the function was pickled by {message.python}, and this executor has {PYTHON}; deploy or "
-            f"register it with {PYTHON}, or move it to a module and deploy that, which any Python can run"
+            f"register it with {PYTHON}, or move it to a module, which is deployed as source"
         )
     classes = Classes()
     try:
@@ -42,7 +42,7 @@ def load(code: bytes) -> Loaded:
 
 
 def _load_spare(qualname: str, body: bytes, classes: Classes) -> None:
-    """This waits until a value needs the class, which may use a library that the executor lacks."""
+    """Load a class only once a value needs it, because it may use a library that the executor lacks."""
     try:
         _, script_classes = unpickle(body, classes, SpareCopies(body, classes))
     except Exception as error:

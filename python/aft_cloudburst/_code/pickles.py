@@ -83,12 +83,12 @@ def _naming_pickler() -> Any:
             return recipe_for(SCRIPT, self.script_names[value]).__reduce__()
 
         def reducer_override(self, value: Any) -> Any:
-            """The hook of the pickler in C."""
+            """Write the name, if the pickler is that in C."""
             inherited = getattr(super(), "reducer_override", None)
             return self._name_of(value) or (inherited(value) if inherited else NotImplemented)
 
         def save(self, value: Any, *options: Any, **named: Any) -> None:
-            """The hook of the pickler in Python."""
+            """Write the name, if the pickler is that in Python."""
             name = None if id(value) in self.memo else self._name_of(value)
             if name is None:
                 super().save(value, *options, **named)

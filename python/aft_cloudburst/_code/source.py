@@ -9,7 +9,7 @@ from typing import List, Mapping, Set
 
 #: The limit of a release, and so of its files.
 BYTES_MAX = 32 << 20
-#: A ZIP archive must state a time and a system. These are constants, so that equal files give equal bytes.
+#: A ZIP archive must state a time and a system. With constants, equal files give equal bytes.
 _TIME = (1980, 1, 1, 0, 0, 0)
 _UNIX = 3
 #: The modules that the worker needs to stay what they are.
@@ -64,7 +64,7 @@ def _top_level_names(paths: List[str]) -> Set[str]:
 
 
 def _forget_imports(names: Set[str]) -> None:
-    """The worker may have imported another module of such a name for itself, such as `calendar`."""
+    """Forget the other modules of these names that the worker has imported, such as `calendar`."""
     shadowed = names - _RESERVED
     for module in [module for module in sys.modules if module.partition(".")[0] in shadowed]:
         del sys.modules[module]

@@ -1,12 +1,12 @@
-"""Finds the modules of the classes that a pickle defines, without importing or running anything.
+"""Looks ahead at the classes that a pickle defines, without importing or running anything.
 
-Before version 3, cloudpickle writes the module of a class only with its attributes. A reader must know it
-earlier, to put its own class in the place of the copy.
+Cloudpickle writes the module of a class (before version 3) or its slots (from then on) only with its
+attributes. A reader needs both earlier: to put its own class in the place of the copy, or to make that.
 """
 
 import io
 import pickle
-from typing import Any, Dict, List, Optional, Tuple
+from typing import Any, Dict, List, NamedTuple, Optional, Tuple
 
 #: The functions of cloudpickle that make an empty class, and those that give it its attributes.
 MAKE_CLASS, MAKE_ENUM = "_make_skeleton_class", "_make_skeleton_enum"
@@ -45,15 +45,22 @@ def is_definition(arguments: Tuple[Any, ...]) -> bool:
     return tuple(map(type, arguments)) == (str, tuple, dict) and "__doc__" in arguments[2]
 
 
-def modules_of_copies(pickled: bytes) -> Dict[str, List[str]]:
-    """For each name, list the modules of the classes that the pickle defines under it, in their order."""
+class Outline(NamedTuple):
+    """What the attributes of a copy say about it."""
+
+    module: str = ""
+    slots: Any = None
+
+
+def outlines_of(pickled: bytes) -> Dict[str, List[Outline]]:
+    """List the classes that a pickle defines under each name, in their order."""
     survey = _Survey(pickled)
     survey.load()
-    modules: Dict[str, List[str]] = {}
+    outlines: Dict[str, List[Outline]] = {}
     for copy in survey.copies:
         # Cloudpickle leaves out what a class shares with its base, so the stubs inherit the module.
-        modules.setdefault(copy.__name__, []).append(copy.home)
-    return modules
+        outlines.setdefault(copy.__name__, []).append(Outline(copy.home, vars(copy).get("slots")))
+    return outlines
 
 
 class _Survey(pickle.Unpickler):
@@ -80,9 +87,9 @@ class _Survey(pickle.Unpickler):
             return lambda *arguments: type("Enum", (self._stub,), {"home": arguments[4]})
         if is_cloudpickle(module) and name in FILL_CLASS:
             return _fill
-        # A deployment gets some of its classes from calls, and makes instances only of real types.
-        if (module, name) == ("builtins", "getattr"):
-            return lambda *_: type("Attribute", (self._stub,), {})
+        # These calls may give a class, and a pickle makes instances only of real types.
+        if name in ("getattr", "_builtin_type"):
+            return lambda *_: type("Found", (self._stub,), {})
         return type("Named", (self._stub,), {"home": module})
 
     def _define(self, name: str, bases: Tuple[Any, ...]) -> type:
@@ -97,4 +104,5 @@ def _fill(copy: Any, state: Any) -> Any:
     module: Optional[str] = attributes.get("__module__")
     if module is not None:
         copy.home = module
+    copy.slots = attributes.get("__slots__")
     return copy

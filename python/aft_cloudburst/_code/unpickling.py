@@ -4,12 +4,14 @@ import functools
 import io
 import pickle
 import types
-from typing import Any, Callable, Dict, Optional
+from typing import Any, Callable, ClassVar, Dict, Optional
 
 from . import references, survey
 from .classes import Classes
 from .copies import Copies
 from .names import SCRIPT, attribute_of
+
+_OPERATIONS: Any = pickle._Unpickler.dispatch
 
 
 class MissingClass(pickle.UnpicklingError):
@@ -27,9 +29,10 @@ class MissingClass(pickle.UnpicklingError):
 
 def unpickle(pickled: bytes, classes: Classes, copies: Copies) -> Any:
     """Load a pickle for the owner of these classes."""
-    # Only an unpickler in Python can see the calls with which the first cloudpickles make a class.
+    # The first cloudpickles make a class without any function that `find_class` could replace.
     calls_metaclasses = b"_rehydrate_skeleton_class" in pickled and b"_make_skeleton_" not in pickled
-    unpickler: Any = (_SlowUnpickler if calls_metaclasses else _FastUnpickler)(io.BytesIO(pickled))
+    is_slow = calls_metaclasses or copies.has_slots
+    unpickler: Any = (_SlowUnpickler if is_slow else _FastUnpickler)(io.BytesIO(pickled))
     unpickler.names = _Names(classes, copies)
     return unpickler.load()
 
@@ -46,6 +49,8 @@ class _FastUnpickler(pickle.Unpickler):
 
 
 class _SlowUnpickler(pickle._Unpickler):
+    """The unpickler in Python, whose operations can be replaced."""
+
     names: "_Names"
     stack: Any
 
@@ -62,7 +67,15 @@ class _SlowUnpickler(pickle._Unpickler):
             function = functools.partial(self.names.copies.call_metaclass, function)
         self.stack[-1] = function(*arguments)
 
-    dispatch = {**pickle._Unpickler.dispatch, pickle.REDUCE[0]: _reduce}  # type: ignore[dict-item]  # noqa: RUF012
+    def _build(self) -> None:
+        built, state = self.stack[-2:]
+        has_slots = type(state) is tuple and len(state) == 2 and not hasattr(built, "__setstate__")
+        # A copy without its slots has written them twice, the first time as a `__dict__`.
+        if has_slots and not hasattr(built, "__dict__"):
+            self.stack[-1] = None, state[1]
+        _OPERATIONS[pickle.BUILD[0]](self)
+
+    dispatch: ClassVar[Any] = {**_OPERATIONS, pickle.REDUCE[0]: _reduce, pickle.BUILD[0]: _build}
 
 
 class _Names:
@@ -124,13 +137,13 @@ class _Names:
         return self._definition(module, name, find_imported)
 
     def _builtin_type(self, helper: Callable[[str], Any], name: str) -> Any:
-        if name == "CodeType" and self.copies.is_dropping:
-            return self._tolerating(types.CodeType)
+        if name in ("CodeType", "FunctionType", "LambdaType") and self.copies.is_dropping:
+            return self._tolerating(getattr(types, name))
         # Cloudpickle 0.6.1 gives the module `types` this alias, and later versions do not.
         return type if name == "ClassType" else helper(name)
 
     def _tolerating(self, function: Callable[..., Any]) -> Callable[..., Any]:
-        """The methods of a dropped copy may need another Python, or a module that no longer exists."""
+        """Ignore errors in a dropped copy, whose methods may need another Python or a removed module."""
 
         def call(*arguments: Any) -> Any:
             try:
