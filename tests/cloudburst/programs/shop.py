@@ -1,6 +1,7 @@
 """The versions of a DAG that pays, for the tests of deployments."""
 
 import os
+import tempfile
 import time
 
 import aft_cloudburst
@@ -22,7 +23,8 @@ class Mark:
             os.remove(self.path)
 
 
-def deploy(connection, version, name="sell", marks=None):
+def deploy(connection, version, name="sell", marks=None, has_own_source=True):
+    """Without a source of their own, the versions differ only in their closures, and share a worker."""
     mark = marks and Mark(marks, version)
 
     def charge(cloudburst, account, gate=""):
@@ -36,6 +38,9 @@ def deploy(connection, version, name="sell", marks=None):
     def ship(cloudburst, charged):
         return [charged[0], version, mark and None][:2]
 
-    return aft_cloudburst.deploy(
-        connection, name, {"charge": charge, "ship": ship}, [("charge", "ship")]
-    )
+    with tempfile.TemporaryDirectory() as folder:
+        note = os.path.join(folder, "version.txt")
+        with open(note, "w") as file:
+            file.write(str(version) if has_own_source else "")
+        functions = {"charge": charge, "ship": ship}
+        return aft_cloudburst.deploy(connection, name, functions, [("charge", "ship")], include=[note])

@@ -2,9 +2,12 @@
 
 import dataclasses
 import enum
+import importlib
 import os
+import sys
 import time
 import uuid
+from pathlib import Path
 
 import aft_cloudburst
 import expected
@@ -33,7 +36,7 @@ def described(value: object) -> object:
         return kind.__module__, kind.__name__, value.name
     if kind.__module__ == "builtins":
         return value
-    return kind.__module__, kind.__name__, {name: described(one) for name, one in vars(value).items()}
+    return kind.__module__, kind.__name__, {name: described(part) for name, part in vars(value).items()}
 
 
 def call(dag: str, arguments: dict, client_id: str = "") -> object:
@@ -84,9 +87,14 @@ def is_refused(dag: str) -> bool:
     return False
 
 
-def run_stored_code() -> None:
-    # The current version recognizes the objects that it has stored, and so charges nothing.
+def check_that_no_order_is_charged_again() -> None:
+    """Versions 1 and 2 have stored one order each, with their own copies of the classes."""
+    assert_equal(call("pay", {"charge": [1, "ann", 30]}), "booked 0")
     assert_equal(call("pay", {"charge": [2, "bob", 20]}), "booked 0")
+
+
+def run_stored_code() -> None:
+    check_that_no_order_is_charged_again()
     assert_equal(call("pay", {"charge": [4, "joe", 10]}, expected.FAILED), "booked 12")
     assert_equal(connection.get_object("revenue"), expected.VALUES["revenue"] + 12)
     assert_equal(call("greeting", {"greet": ["ann"]}), "hello ann")
@@ -96,9 +104,14 @@ def run_stored_code() -> None:
 
 
 def change_the_application() -> None:
-    orders.FEE = 3
+    Path("source").mkdir()
+    Path("source/orders.py").write_text(Path(orders.__file__).read_text().replace("FEE = 2", "FEE = 3"))
+    sys.path.insert(0, os.path.abspath("source"))
+    importlib.reload(orders)
     assert_equal(aft_cloudburst.deploy(connection, "pay", *orders.PAY), expected.VERSIONS["pay"] + 1)
     assert_equal(call("pay", {"charge": [5, "kim", 10]}), "booked 13")
+    check_that_no_order_is_charged_again()
+    assert_equal(connection.get_object("order/1"), orders.Order("ann", 30, orders.Status.PAID))
     customers = [*expected.SETS["customers"], "joe", "kim"]
     deadline = time.monotonic() + PATIENCE_S
     while sorted(connection.get_object("customers")) != customers:
@@ -106,8 +119,22 @@ def change_the_application() -> None:
         time.sleep(0.05)
 
 
+def roll_back() -> None:
+    assert_equal(aft_cloudburst.rollback(connection, "pay"), 2)
+    assert_equal(call("pay", {"charge": [6, "lee", 10]}), "booked 12")
+    assert_equal(aft_cloudburst.rollback(connection, "pay", 1), 1)
+    assert_equal(call("pay", {"charge": [7, "max", 10]}), "booked 11")
+    check_that_no_order_is_charged_again()
+    # This order only names its classes, and the oldest version has them as copies.
+    assert_equal(call("pay", {"charge": [5, "kim", 10]}), "booked 0")
+    listed = aft_cloudburst.versions(connection, "pay")
+    assert_equal(
+        [(row["version"], row["is_current"]) for row in listed], [(1, True), (2, False), (3, False)]
+    )
+
+
 check_contents()
-# A registered DAG ends with its scheduler, but its functions stay.
+# In 0.9.0, a registered DAG has ended with its scheduler, but its functions have stayed.
 for name, functions in expected.REGISTERED.items():
     assert connection.register_dag(name, functions, [])[0]
 aft_cloudburst.deploy(connection, "read", {"read": read})
@@ -117,3 +144,4 @@ check_contents_in_a_function()
 check_contents()
 run_stored_code()
 change_the_application()
+roll_back()

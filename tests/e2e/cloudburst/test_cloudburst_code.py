@@ -1,15 +1,16 @@
 """Which code an executor loads."""
 
 import pickle
-import time
 
 import pytest
 
 from cloudburst_cluster import PATIENCE_S, Installation, error_of, messages, running
 from daemon import until
 
+REGISTRATIONS_PORT = 5001
 
-@pytest.fixture
+
+@pytest.fixture(scope="module")
 def cloudburst():
     with running(Installation()) as started:
         yield started
@@ -43,26 +44,29 @@ def test_a_registration_counts_after_a_restart_of_its_scheduler(cloudburst, pref
     register(cloudburst, prefix, False)
     assert results(cloudburst, prefix) == {False}
     register(cloudburst, prefix, True)
-    with cloudburst.without_executor(cloudburst.scheduler().pid):
-        pass
+    cloudburst.restart_scheduler()
     assert results(cloudburst, prefix) == {True}
 
 
-def test_a_registration_at_another_scheduler_arrives(cloudburst, prefix):
-    register(cloudburst, prefix, False)
-    assert results(cloudburst, prefix) == {False}
-    cloudburst.store.put_lww(f"funcs/{prefix}", int(time.time() * 1000) + 1, code(True))
-    until(lambda: results(cloudburst, prefix) == {True}, PATIENCE_S)
+def test_a_registration_at_another_scheduler_arrives(prefix):
+    with running(Installation(), schedulers=2) as cloudburst:
+        register(cloudburst, prefix, False)
+        assert results(cloudburst, prefix) == {False}
+        assert cloudburst.ask(
+            REGISTRATIONS_PORT, messages().Function(name=prefix, body=code(True)), 1
+        ).success
+        until(lambda: results(cloudburst, prefix) == {True}, PATIENCE_S)
 
 
-def test_a_pin_keeps_no_old_code_for_single_calls(cloudburst):
+def test_a_dag_keeps_the_code_of_its_registration_and_single_calls_do_not(cloudburst):
     dag = cloudburst.dag("a")
     assert cloudburst.run(dag.call({}))["name"] == "a"
     register(cloudburst, dag.name + "a", True)
     assert results(cloudburst, dag.name + "a") == {True}
+    assert cloudburst.run(dag.call({}))["name"] == "a"
 
 
-def test_a_pinned_function_that_cannot_be_loaded_fails_only_its_calls(cloudburst, monkeypatch):
+def test_a_function_that_cannot_be_loaded_fails_only_its_calls(cloudburst, monkeypatch):
     broken = messages().Value(body=b"cfunctions\nmisspelt\n.").SerializeToString()
 
     def register_broken(name):
@@ -75,6 +79,8 @@ def test_a_pinned_function_that_cannot_be_loaded_fails_only_its_calls(cloudburst
     assert "misspelt" in error_of(cloudburst.run(dag.call({})))
     assert cloudburst.run(cloudburst.dag("b").call({}))["name"] == "b"
     register(cloudburst, dag.name + "a", True)
+    cloudburst.delete(dag)
+    assert cloudburst.register_again(dag)
     assert cloudburst.run(dag.call({})) is True
 
 
@@ -86,3 +92,14 @@ def test_each_dag_says_whether_its_function_takes_lists(cloudburst):
         call = batched.call({})
         call.name = plain.name
         assert "batch" not in cloudburst.run(call)
+
+
+def test_a_registration_with_the_bytecode_of_another_python_fails_its_calls(cloudburst, prefix):
+    program = """
+        from aft_cloudburst._code import client
+        client.PYTHON = "CPython 2.7"
+        connection.register(lambda cloudburst: 1, sys.argv[2])
+        print(connection.get_function(sys.argv[2])().get()[0])
+    """
+    ended = cloudburst.python(program, prefix)
+    assert "pickled by CPython 2.7, and this executor has CPython 3." in ended.stdout, ended.stderr

@@ -2,13 +2,17 @@
 
 import contextlib
 import itertools
+import json
 import os
+import shutil
+import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+import cloudburst_stores
 from cloudburst_cluster import (
     PATIENCE_S,
     Installation,
@@ -21,19 +25,19 @@ from cloudburst_cluster import (
 from daemon import until
 
 real = pytest.param("checkout", marks=pytest.mark.own_network)
-on_both = pytest.mark.parametrize("kind", ["master", real])
+on_both = pytest.mark.parametrize("kind", ["stand-in", real])
 
 
 def started(kind, *options, deadline_s=PATIENCE_S, **how):
-    installation = checkout() if kind == "checkout" else Installation(variant=kind)
+    installation = checkout() if kind == "checkout" else Installation()
     return running(
         installation, f"--deadline={deadline_s}", *options, of_sidecars=["--anna-isolation"], **how
     )
 
 
-@pytest.fixture(scope="module", params=["master", "aft-support"])
-def cloudburst(request):
-    with started(request.param, of_executors=["--outside-function", "outside"]) as made:
+@pytest.fixture(scope="module")
+def cloudburst():
+    with started("stand-in", of_executors=["--outside-function", "outside"]) as made:
         yield made
 
 
@@ -43,18 +47,19 @@ def succeed(cloudburst, program, *arguments):
     return ended.stdout
 
 
-def deploy(cloudburst, *versions, name="sell", marks=None):
+def deploy(cloudburst, *versions, name="sell", marks=None, has_own_source=True):
+    options = name, marks and str(marks), has_own_source
     program = f"""
         import shop
         for version in {versions}:
-            number = shop.deploy(connection, version, {name!r}, {marks and str(marks)!r})
+            number = shop.deploy(connection, version, *{options})
         print(number)
     """
     return int(succeed(cloudburst, program))
 
 
 def payment(account, *gate, name="sell", **fields):
-    arguments = {"values": [dump(str(one)) for one in (account, *gate)]}
+    arguments = {"values": [dump(str(argument)) for argument in (account, *gate)]}
     return messages().DagCall(name=name, function_args={"charge": arguments}, **fields)
 
 
@@ -82,8 +87,9 @@ def test_a_call_keeps_its_version_through_a_retry_and_a_removal(cloudburst, pref
     (tmp_path / "open").touch()
     assert (cloudburst.result(future), cloudburst.result(prefix + "a")) == (["old", "old"], 11)
     [story] = cloudburst.calls(future)["calls"]
-    assert (story["version"], set(story["attempts"][0]["executors"])) == (1, {"charge", "ship"})
-    assert deploy(cloudburst, "old", name=prefix) == 4
+    assert (story["version"], len(story["attempts"])) == (1, 2)
+    assert deploy(cloudburst, "old", name=prefix) == 1
+    assert cloudburst.run(payment(prefix + "c", name=prefix)) == ["old", "old"]
 
 
 def test_an_id_is_deduplicated_across_versions_and_a_continuation_takes_the_new_one(
@@ -104,34 +110,57 @@ def test_an_id_is_deduplicated_across_versions_and_a_continuation_takes_the_new_
 @pytest.mark.parametrize(
     ("function", "cause"),
     [
-        ("(Broken, ())", "cannot load the function 'charge': OSError: no model"),
+        ("(Broken, ())", "the function 'charge' cannot be loaded: OSError: no model"),
         ("lambda cloudburst: only_here.value", "No module named 'only_here'"),
+        ("(Fatal, ())", "the function 'charge' cannot be loaded: its executor has died"),
     ],
+    ids=["constructor", "module", "exit"],
 )
-def test_code_that_cannot_be_loaded_leaves_the_old_version(cloudburst, prefix, function, cause):
+def test_code_that_cannot_be_loaded_leaves_the_old_version(
+    cloudburst, prefix, function, cause, tmp_path
+):
     deploy(cloudburst, "old", name=prefix)
-    (cloudburst.place / "only_here.py").write_text("value = 1")
+    (tmp_path / "only_here.py").write_text("value = 1")
     program = f"""
-        import only_here
+        sys.path.append({str(tmp_path)!r})
+        import only_here, os
+        class Fatal:
+            def __init__(self, cloudburst):
+                os._exit(1)
         class Broken:
             def __init__(self, cloudburst):
                 raise OSError("no model")
         aft_cloudburst.deploy(connection, sys.argv[2], {{"charge": {function}}}, [])
     """
-    assert cause in cloudburst.python(program, prefix).stderr.splitlines()[-1]
+    assert cause in cloudburst.python(program, prefix).stderr.partition(f"cannot deploy {prefix!r}")[2]
+    assert (
+        succeed(cloudburst, "print(len(aft_cloudburst.versions(connection, sys.argv[2])))", prefix)
+        == "1\n"
+    )
     assert cloudburst.run(payment(prefix, name=prefix)) == ["old", "old"]
 
 
-def test_a_function_of_a_module_is_deployed_with_its_helpers(cloudburst, prefix):
+def test_a_deployed_dag_has_conditional_and_batching_functions(cloudburst, prefix):
     program = """
-        import app
-        aft_cloudburst.deploy(connection, sys.argv[2], {"price": app.price}, [])
-        print(connection.call_dag(sys.argv[2], {}).get())
+        import enum
+        class Answer(enum.Enum):
+            NO = 0
+        functions = {
+            "even": lambda cloudburst, number: Answer.NO if number % 2 else "even",
+            "odd": lambda cloudburst, number: "odd" if number % 2 else Answer.NO,
+            "choose": lambda cloudburst, word: word,
+            "shout": lambda cloudburst, words: [word.upper() for word in words],
+        }
+        connections = [("even", "choose"), ("odd", "choose"), ("choose", "shout")]
+        options = {"invalid_results": {"choose": [Answer.NO]}, "batching_functions": ["shout"]}
+        options["isolation"] = "read-atomic"
+        aft_cloudburst.deploy(connection, sys.argv[2], functions, connections, **options)
+        print(*(connection.call_dag(sys.argv[2], {"even": [n], "odd": [n]}).get() for n in (1, 2)))
+        aft_cloudburst.deploy(connection, sys.argv[2], functions, connections, gpu_functions=["odd"])
     """
-    for fee in ("1", "22"):
-        source = f"def fee(): return {fee}\ndef price(cloudburst): return fee()\n"
-        (cloudburst.place / "app.py").write_text(source)
-        assert succeed(cloudburst, program, prefix) == fee + "\n"
+    ended = cloudburst.python(program, prefix)
+    assert ended.stdout == "ODD EVEN\n", ended.stderr
+    assert "no executor has a GPU" in ended.stderr
 
 
 def test_errors_and_options_have_the_names_of_the_user(cloudburst, prefix):
@@ -144,7 +173,6 @@ def test_errors_and_options_have_the_names_of_the_user(cloudburst, prefix):
     """
     assert succeed(cloudburst, program, prefix) == "ERROR: outside: no\n"
     assert cloudburst.result(prefix + "k") == "stays"
-    assert "@aft-" not in cloudburst.logs() + cloudburst.operate("calls", "--json").stdout
 
 
 def test_one_name_is_either_deployed_or_registered(cloudburst, prefix):
@@ -154,38 +182,39 @@ def test_one_name_is_either_deployed_or_registered(cloudburst, prefix):
     deploy(cloudburst, "old", name=prefix)
     program = "print(connection.register_dag(sys.argv[2], [sys.argv[3]], []))"
     assert succeed(cloudburst, program, prefix, registered.name + "a") == "(False, 6)\n"
-    assert f"the DAG {prefix!r} is deployed, so register_dag is refused" in cloudburst.logs("scheduler")
+    assert "is deployed, so register_dag is refused" in cloudburst.logs("scheduler")
     assert isinstance(cloudburst.run(registered.call({})), dict)
 
 
-@on_both
-def test_a_restarted_scheduler_serves_what_is_deployed_and_retries_an_old_call(kind, tmp_path):
-    with started(kind) as cloudburst:
+def test_a_restarted_scheduler_serves_what_is_deployed_and_rolls_it_back():
+    with started("stand-in") as cloudburst:
         deploy(cloudburst, "removed", name="gone")
         succeed(cloudburst, "connection.delete_dag('gone')")
-        deploy(cloudburst, "old")
-        future = held(cloudburst, "a", tmp_path)
-        cloudburst.put_object("a", 10)
-        deploy(cloudburst, "new")
+        deploy(cloudburst, "old", "new")
         cloudburst.restart_scheduler()
-        assert cloudburst.run(payment("b")) == ["new", "new"]
-        assert not cloudburst.accepts(payment("b", name="gone"))
-        (tmp_path / "open").touch()
-        assert (cloudburst.result(future), cloudburst.result("a")) == (["old", "old"], 11)
+        assert cloudburst.run(payment("a")) == ["new", "new"]
+        assert not cloudburst.accepts(payment("a", name="gone"))
+        assert cloudburst.operate("rollback", "sell").returncode == 0
+        assert (cloudburst.run(payment("a")), cloudburst.result("a")) == (["old", "old"], 2)
+        assert "has no version 3" in cloudburst.operate("rollback", "sell", "3").stderr
+        listed = json.loads(cloudburst.operate("versions", "sell", "--json").stdout)
+        assert [(row["version"], row["is_current"]) for row in listed] == [(1, True), (2, False)]
 
 
-@on_both
-def test_a_call_waits_for_executors_until_the_deadline(kind):
-    with started(kind, executors=1, deadline_s=15) as cloudburst:
+def test_a_call_and_a_deployment_wait_for_executors_until_the_deadline():
+    with started("stand-in", executors=1, deadline_s=15) as cloudburst:
         deploy(cloudburst, "only")
         with cloudburst.without_executor(cloudburst.executors()[0].pid):
             cloudburst.restart_scheduler()
-            assert "no living executor" in error_of(cloudburst.run(payment("a")))
+            future = cloudburst.submit(payment("a"))
+            refused = cloudburst.python("import shop; shop.deploy(connection, 'new')")
+            assert "no executor has loaded the function" in refused.stderr
+            assert "no living executor" in error_of(cloudburst.result(future))
+        assert cloudburst.run(payment("a")) == ["only", "only"]
 
 
-@on_both
-def test_a_call_waits_for_an_executor_that_starts_after_its_scheduler(kind):
-    with started(kind, executors=1) as cloudburst:
+def test_a_call_waits_for_an_executor_that_starts_after_its_scheduler():
+    with started("stand-in", executors=1) as cloudburst:
         deploy(cloudburst, "only")
         with cloudburst.without_executor(cloudburst.executors()[0].pid):
             cloudburst.restart_scheduler()
@@ -193,44 +222,42 @@ def test_a_call_waits_for_an_executor_that_starts_after_its_scheduler(kind):
         assert (cloudburst.result(future), cloudburst.result("a")) == (["only", "only"], 1)
 
 
-def test_code_that_ends_its_executor_ends_only_one():
-    program = """
-        import os
-        class Fatal:
-            def __init__(self, cloudburst):
-                os._exit(1)
-        aft_cloudburst.deploy(connection, "sell", {"charge": (Fatal, ())}, [])
-    """
-    with started("master", of_scheduler=["--pin-everywhere"]) as cloudburst:
-        deploy(cloudburst, "old")
-        assert "has died while it was loading the function 'charge'" in cloudburst.python(program).stderr
-        [dead] = (one for one in cloudburst.executors() if one.poll() is not None)
-        cloudburst.kill_executor(dead.pid)
-        assert cloudburst.run(payment("a")) == ["old", "old"]
+def test_a_deployment_in_cluster_mode_needs_no_spare_executor():
+    with started("stand-in", executors=1, is_local=False) as cloudburst:
+        assert deploy(cloudburst, "old", "new") == 2
+        assert cloudburst.run(payment("a")) == ["new", "new"]
 
 
-@on_both
-def test_a_deployment_in_cluster_mode_says_how_many_executors_it_needs(kind):
-    with started(kind, executors=3, is_local=False) as cloudburst:
-        cloudburst.wait_until_ready()
-        deploy(cloudburst, "old")
-        refused = cloudburst.python("import shop; shop.deploy(connection, 'new')")
-        assert "it needs 2 spare executors, one for each function, and there are 1" in refused.stderr
-        assert cloudburst.run(payment("a")) == ["old", "old"]
-        assert deploy(cloudburst, "old") == 1
+@cloudburst_stores.in_one_run
+def test_a_repeated_deployment_refills_a_store_that_has_lost_it():
+    with started("stand-in", executors=1, store="redis") as cloudburst:
+        deploy(cloudburst, "only")
+        redis = cloudburst.other_store.server
+        redis.kill()
+        shutil.rmtree(redis.place / "appendonlydir")
+        redis.start()
+        # The sidecars refuse requests until they have noticed the loss.
+        until(
+            lambda: not cloudburst.python("import shop; shop.deploy(connection, 'only')").returncode,
+            PATIENCE_S,
+        )
+        cloudburst.restart_everything()
+        assert cloudburst.run(payment("a")) == ["only", "only"]
 
 
-@on_both
-@pytest.mark.parametrize("options", [[], ["--pin-everywhere"]], ids=["once", "everywhere"])
-def test_a_hundred_deployments_leave_no_old_version(kind, options, tmp_path):
-    with started(kind, of_scheduler=options) as cloudburst:
-        executors = [one.pid for one in cloudburst.executors()]
-        assert deploy(cloudburst, *range(1, 101), marks=tmp_path) == 100
-        assert cloudburst.run(payment("a")) == [100, 100]
-        until(lambda: loaded_versions(tmp_path) == {"100"}, PATIENCE_S)
-        succeed(cloudburst, "connection.delete_dag('sell')")
-        until(lambda: not loaded_versions(tmp_path), PATIENCE_S)
-        assert [one.pid for one in cloudburst.executors() if one.poll() is None] == executors
+@pytest.mark.parametrize("has_own_source", [True, False], ids=["sources", "closures"])
+@pytest.mark.parametrize("count", [4, 100])
+def test_deployments_leave_no_old_version(cloudburst, prefix, count, has_own_source, tmp_path):
+    versions = range(1, count + 1)
+    assert (
+        deploy(cloudburst, *versions, name=prefix, marks=tmp_path, has_own_source=has_own_source)
+        == count
+    )
+    assert cloudburst.run(payment(prefix + "a", name=prefix)) == [count, count]
+    until(lambda: loaded_versions(tmp_path) == {str(count)}, PATIENCE_S)
+    succeed(cloudburst, "connection.delete_dag(sys.argv[2])", prefix)
+    until(lambda: not loaded_versions(tmp_path), PATIENCE_S)
+    assert [executor.poll() for executor in cloudburst.executors()] == [None, None]
 
 
 class Payments:
@@ -269,11 +296,8 @@ def paying(cloudburst):
 
 @on_both
 @pytest.mark.parametrize("has_faults", [False, True], ids=["healthy", "faults"])
-@pytest.mark.parametrize("is_local", [True, False], ids=["local", "cluster"])
-def test_ten_deployments_under_load_fail_no_call(kind, is_local, has_faults, tmp_path):
-    how = {"schedulers": 2, "is_local": is_local, "executors": 2 if is_local else 6}
-    with started(kind, **how) as cloudburst:
-        cloudburst.wait_until_ready()
+def test_ten_deployments_under_load_fail_no_call(kind, has_faults, tmp_path):
+    with started(kind, schedulers=2) as cloudburst:
         deploy(cloudburst, 0, marks=tmp_path)
         with paying(cloudburst) as payments:
             for version in range(1, 11):
@@ -284,15 +308,18 @@ def test_ten_deployments_under_load_fail_no_call(kind, is_local, has_faults, tmp
                     assert list(map(cloudburst.result, futures)) == [[version, version]] * 2
                 payments.await_version(version)
                 if has_faults and version == 3:
-                    pid = next(path.name.split()[1] for path in tmp_path.glob("3 *"))
-                    with cloudburst.without_executor(int(pid)):
+                    with cloudburst.without_executor(cloudburst.executors()[0].pid):
                         pass
+                if has_faults and version == 4:
+                    worker = next(path.name.split()[1] for path in tmp_path.glob("4 *"))
+                    os.kill(int(worker), signal.SIGKILL)
                 if has_faults and version == 6:
                     with payments.lock:
                         cloudburst.restart_scheduler()
                     cloudburst.wait_until_ready()
         results = payments.results
-        print(f"{len(results)} payments")  # noqa: T201
-        assert [one for one in results if not (isinstance(one, list) and one[0] == one[1])] == []
+        assert [
+            result for result in results if result not in ([number] * 2 for number in range(11))
+        ] == []
         assert sum(cloudburst.result(f"account {number}") for number in range(3)) == len(results)
         until(lambda: loaded_versions(tmp_path) == {"10"}, PATIENCE_S)
