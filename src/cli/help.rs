@@ -5,7 +5,7 @@ use clap::Command;
 /// The headings, each with its commands. A command that no group names belongs to the last group.
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Daily work", &["dev", "get", "put", "delete", "scan", "watch", "lock", "queue", "load"]),
-    ("Serve", &["sidecar", "grpc", "child", "token", "manager", "lb", "keys"]),
+    ("Serve", &["sidecar", "grpc", "child", "token", "scheduler", "manager", "lb", "keys"]),
     ("Watch", &["health", "page", "top", "explain", "txns", "locks", "log-level"]),
     (
         "Look after a store",

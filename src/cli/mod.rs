@@ -126,6 +126,7 @@ enum Command {
     Bench(Box<bench::BenchArgs>),
     #[cfg(feature = "anna")]
     AnnaServer(Box<anna_server::AnnaServerArgs>),
+    Scheduler(Box<scheduler::SchedulerArgs>),
     Manager(Box<manager::ManagerArgs>),
     Lb(Box<balancer::BalancerArgs>),
     #[cfg(feature = "anna")]
@@ -170,9 +171,7 @@ pub fn run() -> ExitCode {
     if let Some(options) = child::given_options() {
         return child::run(options);
     }
-    // The list of commands and the completions would show a hidden subcommand of `command`, so only the parser gets this one.
-    let program = command().subcommand(scheduler::command());
-    let mut line = CommandLine::new(program, std::env::args_os());
+    let mut line = CommandLine::new(command(), std::env::args_os());
     if std::env::args_os().nth(1).is_some_and(|name| name == "dev") {
         // A trial must not reach the application's store.
         line = line.without_variables(&["AFT_STORE"]);
@@ -182,9 +181,6 @@ pub fn run() -> ExitCode {
         Err(ParseError::Usage(error)) => return output::print_usage(&error),
         Err(ParseError::Config(error)) => return fail(&error, EXIT_USAGE),
     };
-    if let Some(given) = parsed.matches.subcommand_matches(scheduler::NAME) {
-        return scheduler::run(given);
-    }
     let cli = match Cli::from_arg_matches(&parsed.matches) {
         Ok(cli) => cli,
         Err(answer) => return output::print_usage(&answer),
@@ -231,6 +227,7 @@ pub fn run() -> ExitCode {
         Command::Bench(args) => bench::run(*args),
         #[cfg(feature = "anna")]
         Command::AnnaServer(args) => anna_server::run(*args),
+        Command::Scheduler(args) => scheduler::run(*args),
         Command::Manager(args) => manager::run(*args, &parsed),
         Command::Lb(args) => balancer::run(*args, &parsed),
         #[cfg(feature = "anna")]

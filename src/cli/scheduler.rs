@@ -1,29 +1,32 @@
 //! `aft scheduler`: runs the calls of Cloudburst's clients on the executors of sidecars.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use aft_config::{LogFormat, dns_name, ip_address};
 use aft_ops::logging;
+use aft_ops::traces::url_at;
 use aft_options::units::{count, seconds};
-use aft_scheduler_daemon::{Config, Options, Place};
-use clap::{ArgMatches, Command, CommandFactory, FromArgMatches, Parser, ValueEnum};
-
-pub const NAME: &str = "scheduler";
+use aft_scheduler_daemon::{Config, Options, Place, Protocols};
+use clap::{Args, ValueEnum};
 
 /// Run the calls of Cloudburst's clients as transactions.
 ///
-/// Clients use Cloudburst's TCP ports 5000 to 5006. The scheduler answers Anna's protocol itself on the ports 6450 to 6453
-/// and 6200, whichever store the sidecars have, so Anna must not listen on the same address. Sidecars connect to port 5014
-/// when one of their executors names this scheduler.
+/// This is the scheduler of a Cloudburst cluster. It sends each function to an executor, commits each call, and retries
+/// after conflicts and failures. It reaches the store through the sidecars of the executors, and needs none of its own.
+/// To take the settings from Cloudburst's configuration file, start it with `python -m aft_cloudburst scheduler`.
+///
+/// Clients use Cloudburst's TCP ports 5000 to 5006, and commands such as `python -m aft_cloudburst calls` use port 5012.
+/// The scheduler answers Anna's protocol itself on the ports 6450 to 6453 and 6200, whichever store the sidecars have, so
+/// Anna must not listen on the same address. Sidecars connect to port 5014 when one of their executors names this scheduler.
+/// Only that port checks the cluster key, so admit only trusted machines to the others.
 ///
 /// When the scheduler is ready, it prints one line that begins with "ready". Logs go to standard error. SIGTERM and SIGINT
 /// end the scheduler at once, with status 0, and the calls that have not ended get no result.
-#[derive(Parser)]
-#[command(name = NAME, hide = true)]
-struct SchedulerArgs {
+#[derive(Args)]
+pub struct SchedulerArgs {
     /// IP address of this machine, at which clients and sidecars reach the scheduler
     #[arg(long, env = "AFT_IP", value_name = "IP", value_parser = reachable_ip, help_heading = "Serving")]
     ip: IpAddr,
@@ -33,13 +36,32 @@ struct SchedulerArgs {
     /// Host that clients are told to use as Anna's routing tier, such as a load balancer. The default is --ip
     #[arg(long, value_name = "HOST", value_parser = host, help_heading = "Serving")]
     routing_address: Option<String>,
+    /// Send clients to the Anna at --routing-address, and leave Anna's ports free
+    ///
+    /// Clients then bypass the sidecars, so a put of Cloudburst's own client can be lost to a concurrent call. Use this for
+    /// values above 128 MiB, or for Anna's causal and priority lattices.
+    #[arg(long, requires = "routing_address", help_heading = "Serving")]
+    clients_use_anna: bool,
+    /// Answer only Anna's protocol, for a Cloudburst that runs its own scheduler
+    ///
+    /// Start the sidecars with --scheduler IP, so that they connect to this process.
+    #[arg(long, conflicts_with = "clients_use_anna", help_heading = "Serving")]
+    anna_only: bool,
+    /// Address of an HTTP endpoint with the page of calls, /metrics, /livez and /readyz. By default, there is none
+    ///
+    /// Only root and the scheduler's own user see the page, and only from this machine.
+    #[arg(long, value_name = "IP:PORT", help_heading = "Serving")]
+    admin: Option<SocketAddr>,
     /// File with the secret of the cluster (see aft keys). The sidecars need the same key
     #[arg(long, env = "AFT_CLUSTER_KEY", value_name = "FILE", help_heading = "Cluster")]
     cluster_key: PathBuf,
     /// Run a function only on the executors of one machine. Repeat the option for further functions
     #[arg(long, value_name = "FUNCTION=IP", value_parser = place, help_heading = "Cluster")]
     place: Vec<Place>,
-    /// How long a call is retried after its first failure
+    /// How an executor is chosen for a function
+    #[arg(long, value_enum, default_value = "locality", help_heading = "Cluster")]
+    policy: Policy,
+    /// How long a call is retried after its first failure, and how long a direct response waits for its client
     #[arg(
         long,
         value_name = "DURATION",
@@ -89,6 +111,23 @@ struct SchedulerArgs {
     /// Format of the log lines
     #[arg(long, env = "AFT_LOG_FORMAT", value_enum, default_value = "text", help_heading = "Logs")]
     log_format: LogFormat,
+    /// URL of an OpenTelemetry collector that takes OTLP over HTTP, such as `http://127.0.0.1:4318`
+    ///
+    /// Each call gets a span, with one below it for each function. Without this option or `OTEL_EXPORTER_OTLP_ENDPOINT`,
+    /// the scheduler records no traces.
+    #[arg(long, env = "AFT_OTLP_ENDPOINT", value_name = "URL", value_parser = url, help_heading = "Traces")]
+    otlp_endpoint: Option<String>,
+    /// Share of the calls that are traced, from 0 to 1
+    #[arg(long, env = "AFT_OTLP_SAMPLE", value_name = "SHARE", default_value = "1", value_parser = share, help_heading = "Traces")]
+    otlp_sample: f64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Policy {
+    /// Prefer a free executor that has already read the references among the arguments
+    Locality,
+    /// Take any free executor
+    Random,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -101,11 +140,20 @@ enum ClientIdMeaning {
 
 impl SchedulerArgs {
     fn into_options(self) -> Options {
+        let protocols = match (self.clients_use_anna, self.anna_only) {
+            (true, _) => Protocols::OnlyCloudburst,
+            (_, true) => Protocols::OnlyAnna,
+            _ => Protocols::Both,
+        };
         Options {
             ip: self.ip,
             bind: self.bind.unwrap_or(self.ip),
             routing_address: self.routing_address.unwrap_or_else(|| self.ip.to_string()),
             cluster_key: self.cluster_key,
+            protocols,
+            admin: self.admin,
+            otlp_endpoint: self.otlp_endpoint,
+            otlp_share: self.otlp_sample,
             config: Config {
                 deadline: self.deadline,
                 calls_max: self.backlog_calls,
@@ -113,6 +161,9 @@ impl SchedulerArgs {
                 future_lifetime: self.future_lifetime,
                 deduplicates: self.client_id == ClientIdMeaning::Call,
                 places: self.place,
+                prefers_locality: self.policy == Policy::Locality,
+                publishes: self.clients_use_anna,
+                ..Config::default()
             },
         }
     }
@@ -133,21 +184,22 @@ fn host(text: &str) -> Result<String, String> {
     name.ok_or_else(|| "use a host name or an IPv4 address, without a port".to_owned())
 }
 
+fn url(text: &str) -> Result<String, &'static str> {
+    url_at(text).map(|_| text.to_owned()).ok_or("use a URL such as http://127.0.0.1:4318")
+}
+
+fn share(text: &str) -> Result<f64, &'static str> {
+    let share = text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
+    share.ok_or("use a share from 0 to 1, such as 0.01")
+}
+
 fn place(text: &str) -> Result<Place, String> {
     let parts = text.rsplit_once('=').filter(|(function, _)| !function.is_empty());
     let (function, machine) = parts.ok_or("use FUNCTION=IP, such as resize=10.0.0.7")?;
     Ok(Place { function: function.to_owned(), machine: ip_address(machine)?.to_string() })
 }
 
-pub fn command() -> Command {
-    SchedulerArgs::command()
-}
-
-pub fn run(given: &ArgMatches) -> ExitCode {
-    let args = match SchedulerArgs::from_arg_matches(given) {
-        Ok(args) => args,
-        Err(error) => return super::output::print_usage(&error),
-    };
+pub fn run(args: SchedulerArgs) -> ExitCode {
     let _log = match logging::init(&args.log, args.log_format) {
         Ok(log) => log,
         Err(error) => return super::fail(&error, super::EXIT_USAGE),

@@ -10,6 +10,10 @@ const OWN: usize = 192;
 const STORE_PART: usize = 8;
 /// The most connections to the bound ZeroMQ sockets. More connections would take too much memory.
 const CONNECTIONS_MAX: usize = 4096;
+/// The same for a service whose clients each connect to a dozen ports.
+const SERVICE_CONNECTIONS_MAX: usize = 65_536;
+/// The most outgoing sockets that libzmq allows.
+const REPLIES_MAX: usize = 1_023;
 /// The most connections over the network. More connections would take too much memory.
 const NETWORK_MAX: usize = 1024;
 
@@ -83,6 +87,21 @@ impl DescriptorBudget {
         Self::of(limit())
     }
 
+    /// The shares of a process that has only ports, outgoing sockets and a link.
+    pub(super) fn of_this_service() -> Self {
+        Self::of_service(limit())
+    }
+
+    fn of_service(limit: usize) -> Self {
+        let shares = Self::of(limit);
+        // The link keeps the share that `link_connections_max` gives it.
+        let others = OWN + shares.ports + 2 * shares.replies.min(REPLIES_MAX);
+        let rest = limit.saturating_sub(others);
+        // Connections can arrive faster than they are counted.
+        let ports = (rest - rest / 8).clamp(shares.ports, SERVICE_CONNECTIONS_MAX);
+        Self { ports, ..shares }
+    }
+
     fn of(limit: usize) -> Self {
         let others = OWN + (limit / STORE_PART).min(1024);
         // The shares add up to less than the limit, because connections can arrive faster than they are counted.
@@ -106,6 +125,18 @@ mod tests {
         assert!(check(LIMIT_MIN).is_ok());
         let refused = check(LIMIT_MIN - 1).unwrap_err().to_string();
         assert!(refused.contains("79") && refused.contains("80"), "{refused}");
+    }
+
+    #[test]
+    fn a_service_gives_most_descriptors_to_its_ports() {
+        for limit in [1024, 4096, 65_536] {
+            let service = DescriptorBudget::of_service(limit);
+            let link = DescriptorBudget::of(limit).ports;
+            let replies = 2 * service.replies.min(REPLIES_MAX);
+            assert!(service.ports > 2 * limit / 5, "{limit}");
+            assert!(service.ports + link + replies + OWN < limit, "{limit}");
+        }
+        assert_eq!(DescriptorBudget::of_service(usize::MAX).ports, SERVICE_CONNECTIONS_MAX);
     }
 
     #[test]

@@ -218,7 +218,7 @@ impl Sockets {
             scheduler_link: None,
             outbox,
             joiner: Joiner::new(wake.clone()),
-            limiter: ConnectionLimiter::new(wake.clone())?,
+            limiter: ConnectionLimiter::new(wake.clone(), DescriptorBudget::of_this_process())?,
             wake,
         })
     }

@@ -82,6 +82,7 @@ impl Port {
 /// Hands sockets to the limiter thread, and ends that thread when dropped.
 pub(super) struct ConnectionLimiter {
     shared: Arc<Shared>,
+    limits: DescriptorBudget,
     number: usize,
     thread: Option<JoinHandle<()>>,
 }
@@ -96,7 +97,7 @@ struct Shared {
 }
 
 impl ConnectionLimiter {
-    pub(super) fn new(owner: Arc<Wake>) -> std::io::Result<Self> {
+    pub(super) fn new(owner: Arc<Wake>, limits: DescriptorBudget) -> std::io::Result<Self> {
         let shared = Shared {
             new: SegQueue::new(),
             wake: Wake::new()?,
@@ -104,7 +105,7 @@ impl ConnectionLimiter {
             connections: AtomicUsize::new(0),
             owner,
         };
-        Ok(Self { shared: Arc::new(shared), number: 0, thread: None })
+        Ok(Self { shared: Arc::new(shared), limits, number: 0, thread: None })
     }
 
     /// Starts to count the connections of a socket. Connections made before this call are not counted.
@@ -115,9 +116,9 @@ impl ConnectionLimiter {
         gate: Gate,
     ) -> Result<(), TransportError> {
         if self.thread.is_none() {
-            let (shared, limits) = (self.shared.clone(), DescriptorBudget::of_this_process());
+            let shared = self.shared.clone();
             let limiter_thread =
-                LimiterThread { shared, limits, watched: Vec::new(), is_full: false };
+                LimiterThread { shared, limits: self.limits, watched: Vec::new(), is_full: false };
             let thread = std::thread::Builder::new().name("aft-doors".into());
             self.thread = Some(thread.spawn(move || limiter_thread.run())?);
         }

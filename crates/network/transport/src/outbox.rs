@@ -129,6 +129,14 @@ struct Peer {
     is_used: bool,
     /// Since when no message has left the queue.
     stalled_since: Duration,
+    /// After how long such a queue is dropped.
+    stalled_max: Duration,
+}
+
+impl Peer {
+    fn gives_up_at(&self) -> Duration {
+        self.stalled_since + self.stalled_max
+    }
 }
 
 /// Sends messages and never blocks.
@@ -266,6 +274,13 @@ impl Outbox {
         peer.queue.push_back(message);
     }
 
+    /// Replaces [`OutboxLimits::stalled_max`] for an address, as long as it has a socket.
+    pub(super) fn set_stalled_max(&mut self, endpoint: &str, time: Duration) {
+        if let Some(peer) = self.peers.get_mut(endpoint) {
+            peer.stalled_max = time;
+        }
+    }
+
     /// Whether the queue has room for one more message of `bytes` bytes to this address.
     pub(super) fn has_room(&self, endpoint: &str, bytes: usize) -> bool {
         let queued = self.peers.get(endpoint).map_or(0, |peer| peer.queued_bytes);
@@ -333,8 +348,7 @@ impl Outbox {
         if self.backlogged == 0 {
             return;
         }
-        let limit = self.limits.stalled_max;
-        let stalled = |peer: &Peer| !peer.queue.is_empty() && elapsed >= peer.stalled_since + limit;
+        let stalled = |peer: &Peer| !peer.queue.is_empty() && elapsed >= peer.gives_up_at();
         let given_up: Vec<String> = self
             .peers
             .iter()
@@ -355,8 +369,7 @@ impl Outbox {
     /// When [`tick`](Self::tick) should be called next, if nothing else happens.
     pub fn next_tick(&self) -> Option<Duration> {
         let waiting = self.peers.values().filter(|peer| !peer.queue.is_empty());
-        let stalled = (self.backlogged > 0).then(|| waiting.map(|peer| peer.stalled_since).min());
-        let give_up = stalled.flatten().map(|since| since + self.limits.stalled_max);
+        let give_up = (self.backlogged > 0).then(|| waiting.map(Peer::gives_up_at).min()).flatten();
         let retry = (!self.deferred.is_empty()).then(|| self.elapsed + RETRY);
         give_up.into_iter().chain(retry).min()
     }
@@ -453,6 +466,7 @@ impl Outbox {
             used: self.used,
             is_used: false,
             stalled_since: self.elapsed,
+            stalled_max: self.limits.stalled_max,
         };
         self.peers.insert(endpoint.to_owned(), peer);
         Ok(())

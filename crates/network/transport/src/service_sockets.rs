@@ -40,7 +40,8 @@ pub struct ServiceSockets {
 impl ServiceSockets {
     /// Creates a set without ports.
     pub fn new(link: Link, mut limits: OutboxLimits) -> Result<Self, TransportError> {
-        limits.peers_max = limits.peers_max.min(DescriptorBudget::of_this_process().replies);
+        let budget = DescriptorBudget::of_this_service();
+        limits.peers_max = limits.peers_max.min(budget.replies);
         let context = zmq::Context::new();
         let wake = Arc::new(Wake::new()?);
         let poller = Poller::new()?;
@@ -54,7 +55,7 @@ impl ServiceSockets {
             link,
             pushed_at: HashMap::new(),
             now: Duration::ZERO,
-            limiter: ConnectionLimiter::new(wake.clone())?,
+            limiter: ConnectionLimiter::new(wake.clone(), budget)?,
             wake,
         })
     }
@@ -135,12 +136,13 @@ impl ServiceSockets {
         }
     }
 
-    /// Sends a message to a PULL socket, as [`Outbox::send`] does.
-    pub fn push(&mut self, endpoint: &str, body: Vec<u8>) {
+    /// Sends a message to a PULL socket, as [`Outbox::send`] does. It is dropped if that socket takes nothing for `patience`.
+    pub fn push(&mut self, endpoint: &str, body: Vec<u8>, patience: Duration) {
         if self.note_push(endpoint) >= CONNECTION_IDLE_MAX {
             self.outbox.reset(endpoint);
         }
         self.outbox.send(endpoint, body);
+        self.outbox.set_stalled_max(endpoint, patience);
     }
 
     /// Returns the time since the last push to this endpoint, or zero if none is remembered.
@@ -158,6 +160,11 @@ impl ServiceSockets {
     /// The number of pushed messages that were dropped since the start, by reason.
     pub fn drops(&self) -> DropCounts {
         self.outbox.drops()
+    }
+
+    /// Ends [`Self::wait`] from another thread.
+    pub fn wake(&self) -> &Arc<Wake> {
+        &self.wake
     }
 
     /// The link to other daemons. [`Self::tick`] reads its messages.
@@ -263,6 +270,19 @@ mod tests {
     }
 
     #[test]
+    fn a_push_is_kept_for_its_own_time() {
+        let place = tempfile::tempdir().unwrap();
+        let mut sockets = without_ports();
+        // This listener never answers the handshake.
+        let _silent = std::os::unix::net::UnixListener::bind(place.path().join("port")).unwrap();
+        sockets.push(&endpoint_in(&place), b"response".to_vec(), 6 * SOON);
+        sockets.tick(5 * SOON);
+        assert_eq!(sockets.drops(), DropCounts::default());
+        sockets.tick(6 * SOON);
+        assert_eq!(sockets.drops().stalled, 1);
+    }
+
+    #[test]
     fn a_push_waits_for_a_new_connection_and_for_a_renewed_one() {
         let place = tempfile::tempdir().unwrap();
         let mut sockets = without_ports();
@@ -270,7 +290,7 @@ mod tests {
         puller.bind(&endpoint_in(&place)).unwrap();
         for now in [Duration::ZERO, CONNECTION_IDLE_MAX] {
             sockets.tick(now);
-            sockets.push(&endpoint_in(&place), b"response".to_vec());
+            sockets.push(&endpoint_in(&place), b"response".to_vec(), SOON);
             while sockets.outbox.queued_bytes() > 0 {
                 sockets.wait(SOON);
                 sockets.tick(now);

@@ -1,6 +1,6 @@
 //! Translates between the messages on Cloudburst's ports and the scheduler's requests and replies.
 
-use aft_calls::{CloudburstError, DagCall, GenericResponse};
+use aft_calls::{CloudburstError, Continuation, DagCall, GenericResponse};
 use aft_door::fields::{FLAT, Nested};
 use aft_scheduler::{Reply, Request};
 use bytes::Bytes;
@@ -13,11 +13,14 @@ use crate::decoding::{
 /// A DAG stays in memory. This is enough for the most functions that it may have, with several connections each.
 const DAG_FIELDS_MAX: usize = 200_000;
 
+/// The client of release 0.9.0 sends its deployments and puts as functions with such names.
+const RESERVED_PREFIX: &str = "_aft.";
+
 const ARGUMENTS: Nested = Nested(&[(1, FLAT)]);
 const FUNCTION_CALL: Nested = Nested(&[(3, ARGUMENTS)]);
 const ARGUMENTS_OF_FUNCTION: Nested = Nested(&[(2, ARGUMENTS)]);
 const DAG_CALL: Nested = Nested(&[(2, ARGUMENTS_OF_FUNCTION)]);
-const DAG: Nested = Nested(&[(2, FLAT), (3, FLAT)]);
+pub(crate) const DAG: Nested = Nested(&[(2, FLAT), (3, FLAT)]);
 
 /// What the messages on one of Cloudburst's ports ask for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,6 +40,18 @@ impl Operation {
 
     pub(crate) fn request(self, message: Bytes) -> Result<Request, BadMessage> {
         check_size("the message", message.len(), MESSAGE_BYTES_MAX)?;
+        let request = self.decode(message)?;
+        let name = match &request {
+            Request::Register(function) => &function.name,
+            Request::CallFunction(call) => &call.name,
+            Request::RegisterDag(dag) => &dag.name,
+            Request::CallDag(call) => &call.name,
+            _ => return Ok(request),
+        };
+        if name.starts_with(RESERVED_PREFIX) { Err(BadMessage::ReservedName) } else { Ok(request) }
+    }
+
+    fn decode(self, message: Bytes) -> Result<Request, BadMessage> {
         match self {
             Self::Register => decode(message, &FLAT, FIELDS_MAX).map(Request::Register),
             Self::CallFunction => {
@@ -64,6 +79,7 @@ fn text(message: &[u8]) -> Result<String, BadMessage> {
 
 fn dag_call(message: Bytes) -> Result<DagCall, BadMessage> {
     let mut call: DagCall = decode(message, &DAG_CALL, FIELDS_MAX)?;
+    check_continuations(call.continuation.clone())?;
     // A call whose result cannot be delivered must not take effect.
     if !call.response_address.is_empty() {
         call.response_address = response_endpoint(&call.response_address)?;
@@ -71,12 +87,22 @@ fn dag_call(message: Bytes) -> Result<DagCall, BadMessage> {
     Ok(call)
 }
 
+/// The scheduler decodes the calls of a chain one at a time, so each may have as many fields as the first.
+fn check_continuations(mut next: Option<Bytes>) -> Result<(), BadMessage> {
+    // A shorter one cannot have too many fields.
+    while let Some(encoded) = next.filter(|encoded| encoded.len() > FIELDS_MAX) {
+        let Continuation { call, .. } = decode(encoded, &FLAT, FIELDS_MAX)?;
+        next = decode::<DagCall>(call, &DAG_CALL, FIELDS_MAX)?.continuation;
+    }
+    Ok(())
+}
+
 pub(crate) fn encode(reply: &Reply) -> Vec<u8> {
     match reply {
         Reply::Generic(response) => response.encode_to_vec(),
         Reply::Names(names) => names.encode_to_vec(),
-        // Only gets and puts have these replies. The client reads an empty message as a failure.
-        Reply::Entry(_) | Reply::Written(_) => Vec::new(),
+        // Only gets, puts and commands have these replies. The client reads an empty message as a failure.
+        Reply::Entry(_) | Reply::Written(_) | Reply::Deployed(_) => Vec::new(),
     }
 }
 
@@ -115,17 +141,43 @@ mod tests {
     }
 
     #[test]
+    fn the_arguments_of_continuations_are_counted() {
+        let mut call = call_with(vec![Value::default(); FIELDS_MAX], "");
+        for _ in 0..3 {
+            let continuation = Continuation { name: "next".to_owned(), call };
+            let continuation = Some(continuation.encode_to_vec().into());
+            call = DagCall { continuation, ..DagCall::default() }.encode_to_vec().into();
+        }
+        assert!(matches!(dag_call(call), Err(BadMessage::TooMany { .. })));
+    }
+
+    #[test]
     fn a_message_above_the_limit_is_refused() {
         let refused = Operation::Register.request(vec![0; MESSAGE_BYTES_MAX + 1].into());
         assert!(matches!(refused, Err(BadMessage::TooLarge { .. })));
     }
 
     #[test]
-    fn a_direct_call_needs_an_address_that_can_be_reached_without_dns() {
+    fn the_client_of_an_earlier_adapter_is_told_to_upgrade() {
+        let function = Function { name: "_aft.deploy".to_owned(), body: "code".into() };
+        let why = Operation::Register.request(function.encode_to_vec().into()).unwrap_err();
+        assert!(why.to_string().contains("install aft_cloudburst"), "{why}");
+    }
+
+    #[test]
+    fn a_direct_call_needs_a_tcp_address() {
         let address_of =
             |address| dag_call(call_with(Vec::new(), address)).map(|call| call.response_address);
         assert_eq!(address_of("tcp://localhost:9000").unwrap(), "tcp://127.0.0.1:9000");
-        for address in ["tcp://client:9000", "ipc:///tmp/socket", "tcp://127.0.0.1:9000\0"] {
+        assert_eq!(address_of("tcp://client-7.shop:9000").unwrap(), "tcp://client-7.shop:9000");
+        for address in [
+            "tcp://client",
+            "tcp://client:0",
+            "tcp://10.0.7:9000",
+            "tcp://a;b:1",
+            "ipc:///tmp/socket",
+            "tcp://127.0.0.1:9000\0",
+        ] {
             assert_eq!(address_of(address), Err(BadMessage::Address(address.to_owned())));
         }
     }

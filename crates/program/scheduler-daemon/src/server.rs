@@ -1,23 +1,34 @@
 //! The scheduler's loop: one thread that owns the scheduler and all sockets.
 
+mod commands;
+
 use std::collections::hash_map::Entry;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use aft_calls::{LINK_KIND, ToScheduler};
 use aft_link::ConnectionId;
+use aft_ops::admin::{Check, Readiness};
 use aft_ops::clock::Clock;
-use aft_scheduler::{Link, Output, Reply, Request, RequestId, Scheduler};
+use aft_ops::traces::Tracer;
+use aft_scheduler::{Config, Link, Output, Reply, Request, RequestId, Scheduler};
 use aft_transport::{ClientMessage, Envelope, ServiceSockets};
 use bytes::Bytes;
 use foldhash::HashMap;
 use prost::Message;
+use tokio::sync::mpsc;
 
-use crate::anna::{self, Gathering, Response, Restarts};
+use crate::anna::{self, Gathering, Restarts};
 use crate::cloudburst::{self, Operation};
+use crate::commands::questions::CATALOG_UNREAD;
+use crate::commands::{Conditions, Ticket, Tickets, command_in_registration, takes_calls};
 use crate::decoding::BadMessage;
+use crate::insight::{Observer, Records};
+use crate::mailbox::Job;
 use crate::overload::OverloadLog;
-use crate::ports::{self, PORTS, STORAGE_PORT, Service};
+use crate::ports::{self, Service};
 use crate::process::Options;
+use crate::responses::{Response, Responses};
 
 /// The most messages of one port in a round.
 const CLIENT_MESSAGES_PER_ROUND: usize = 64;
@@ -25,6 +36,18 @@ const CLIENT_MESSAGES_PER_ROUND: usize = 64;
 const SIDECAR_MESSAGES_PER_ROUND: usize = 512;
 /// How often the link is read at most before a tick. A steady stream of messages must not hold up the timers.
 const READS_BEFORE_TICK_MAX: usize = 32;
+/// For how long a response in Anna's protocol waits for its client. A client that restarts at the same address uses the
+/// same request ids again, so the time is short.
+const ANNA_PATIENCE: Duration = Duration::from_secs(5);
+
+/// What the process sets up for the server.
+pub(crate) struct Equipment {
+    pub(crate) sockets: ServiceSockets,
+    pub(crate) responses: Responses,
+    pub(crate) jobs: mpsc::Receiver<Job>,
+    pub(crate) tracer: Option<Tracer>,
+    pub(crate) seed: u64,
+}
 
 /// Who waits for a reply of the scheduler.
 enum Requester {
@@ -32,11 +55,19 @@ enum Requester {
     Caller(Envelope),
     /// One tuple of the gathering with this number.
     Tuple { gathering: u64, index: usize },
+    /// The command with this ticket.
+    Command(Ticket),
 }
 
 pub(crate) struct Server {
     scheduler: Scheduler,
     sockets: ServiceSockets,
+    /// What each of the sockets' ports is for.
+    services: Vec<Service>,
+    responses: Responses,
+    /// For how long a direct response waits for its client.
+    response_patience: Duration,
+    jobs: mpsc::Receiver<Job>,
     clock: Clock,
     routing_address: String,
     storage_endpoint: String,
@@ -48,23 +79,39 @@ pub(crate) struct Server {
     last_number: u64,
     /// The index of the port with which a round begins.
     first_port: usize,
+    tickets: Tickets<Envelope>,
+    conditions: Conditions<Envelope>,
+    /// Set while the command `finish` keeps new calls out.
+    calls_resume_at: Option<Duration>,
+    records: Records,
     overload: OverloadLog,
 }
 
 impl Server {
-    pub(crate) fn new(options: Options, sockets: ServiceSockets, seed: u64) -> Self {
+    pub(crate) fn new(options: Options, equipment: Equipment) -> Self {
+        let Equipment { sockets, responses, jobs, tracer, seed } = equipment;
         let clock = Clock::start();
+        let now = clock.now();
+        let epoch = Duration::from_nanos(now.wall_ns).saturating_sub(now.elapsed);
         Self {
-            scheduler: Scheduler::new(options.config, clock.elapsed(), seed),
+            response_patience: options.config.deadline.max(ANNA_PATIENCE),
+            scheduler: Scheduler::new(Config { epoch, ..options.config }, now.elapsed, seed),
             sockets,
+            services: options.protocols.services(),
+            responses,
+            jobs,
             clock,
+            storage_endpoint: ports::storage_endpoint(&options.routing_address),
             routing_address: options.routing_address,
-            storage_endpoint: ports::endpoint(options.ip, STORAGE_PORT),
             requesters: HashMap::default(),
             gatherings: HashMap::default(),
             restarts: Restarts::default(),
             last_number: 0,
             first_port: 0,
+            tickets: Tickets::new(),
+            conditions: Conditions::new(),
+            calls_resume_at: None,
+            records: Records::new(options.ip, epoch, tracer),
             overload: OverloadLog::default(),
         }
     }
@@ -72,21 +119,52 @@ impl Server {
     /// Serves until the process ends.
     pub(crate) fn run(mut self) {
         loop {
+            // From here on, a job that `time_to_sleep` does not see ends the sleep.
+            self.sockets.wake().may_sleep();
             self.sockets.wait(self.time_to_sleep());
             self.sockets.tick(self.clock.elapsed());
             // Sidecars come first, because their messages end calls and so make room for new ones.
             self.serve_sidecars();
             self.serve_clients();
             self.tick_if_due();
+            self.tick_commands();
+            // One job in a round, so that many requests over HTTP cannot hold the calls up.
+            if let Ok(job) = self.jobs.try_recv() {
+                job(&mut self);
+            }
             self.log_overload();
         }
     }
 
+    pub(crate) fn observer(&self) -> Observer<'_> {
+        self.records.observer(&self.scheduler, self.clock.elapsed())
+    }
+
+    pub(crate) fn readiness(&self) -> Readiness {
+        let check =
+            |name, holds: bool, why: &str| Check::of(name, (!holds).then(|| why.to_owned()));
+        let mut checks =
+            vec![check("deployments", self.scheduler.versions().is_some(), CATALOG_UNREAD)];
+        if self.services.contains(&Service::Connect) {
+            let has_executor = self.scheduler.executors().iter().any(takes_calls);
+            checks.push(check("executors", has_executor, "no executor can take calls"));
+            let is_open = self.calls_resume_at.is_none();
+            checks.push(check("intake", is_open, "the command finish keeps new calls out"));
+        }
+        Readiness(checks)
+    }
+
+    /// Takes the address of a client's host name. `None` if there is none.
+    pub(crate) fn resolved(&mut self, name: String, ip: Option<IpAddr>) {
+        self.responses.resolved(&mut self.sockets, self.clock.elapsed(), name, ip);
+    }
+
     fn time_to_sleep(&self) -> Duration {
-        if (0..PORTS.len()).any(|port| self.should_read(port)) {
+        if !self.jobs.is_empty() || (0..self.services.len()).any(|port| self.should_read(port)) {
             return Duration::ZERO;
         }
         let wake_at = self.scheduler.next_deadline().min(self.sockets.next_tick());
+        let wake_at = self.next_command_tick().map_or(wake_at, |at| at.min(wake_at));
         wake_at.saturating_sub(self.clock.elapsed())
     }
 
@@ -130,14 +208,14 @@ impl Server {
 
     fn serve_clients(&mut self) {
         let first_port = self.first_port;
-        for port in (first_port..PORTS.len()).chain(0..first_port) {
+        for port in (first_port..self.services.len()).chain(0..first_port) {
             if !self.should_read(port) {
                 continue;
             }
             self.serve_port(port);
             // The port that has taken the last room goes to the back, or it would starve the others.
             if !self.has_room(port) {
-                self.first_port = (port + 1) % PORTS.len();
+                self.first_port = (port + 1) % self.services.len();
             }
         }
     }
@@ -147,10 +225,14 @@ impl Server {
     }
 
     fn has_room(&self, port: usize) -> bool {
-        match service_of(port) {
+        match self.services[port] {
             // These are answered at once, and leave nothing behind.
             Service::Connect | Service::AnnaRouting => true,
-            Service::Cloudburst(operation) if operation.is_call() => self.scheduler.takes_calls(),
+            // Operators need their commands most when the scheduler is full.
+            Service::Commands => true,
+            Service::Cloudburst(operation) if operation.is_call() => {
+                self.calls_resume_at.is_none() && self.scheduler.takes_calls()
+            }
             Service::Cloudburst(_) | Service::AnnaStorage => self.scheduler.takes_requests(),
         }
     }
@@ -158,7 +240,7 @@ impl Server {
     fn serve_port(&mut self, port: usize) {
         for _ in 0..CLIENT_MESSAGES_PER_ROUND {
             let Some(message) = self.sockets.receive(port) else { return };
-            if let Err(why) = self.serve_message(service_of(port), message) {
+            if let Err(why) = self.serve_message(self.services[port], message) {
                 why.log();
             }
             if !self.has_room(port) {
@@ -179,9 +261,10 @@ impl Server {
                 self.sockets.reply(envelope?, self.routing_address.clone().into_bytes());
             }
             Service::Cloudburst(operation) => self.serve_caller(operation, envelope?, message.body),
+            Service::Commands => self.serve_command(envelope?, message.body),
             Service::AnnaRouting => {
                 let response = anna::route(message.body, &self.storage_endpoint)?;
-                self.push(response);
+                self.push(response, ANNA_PATIENCE);
             }
             Service::AnnaStorage => self.serve_key_request(message.body)?,
         }
@@ -189,6 +272,11 @@ impl Server {
     }
 
     fn serve_caller(&mut self, operation: Operation, envelope: Envelope, message: Bytes) {
+        if operation == Operation::Register
+            && let Some(command) = command_in_registration(&message)
+        {
+            return self.serve_command(envelope, command);
+        }
         match operation.request(message) {
             Ok(request) => self.submit(Requester::Caller(envelope), request),
             Err(why) => {
@@ -201,7 +289,7 @@ impl Server {
     fn serve_key_request(&mut self, message: Bytes) -> Result<(), BadMessage> {
         let (gathering, requests) = Gathering::begin(message)?;
         if gathering.is_complete() {
-            self.push(gathering.into_response());
+            self.push(gathering.into_response(), ANNA_PATIENCE);
             return Ok(());
         }
         let number = self.next_number();
@@ -231,8 +319,10 @@ impl Server {
             match output {
                 Output::Reply { to, reply } => self.reply(to, reply),
                 Output::Respond { address, response } => {
-                    self.sockets.push(&address, response.encode_to_vec());
+                    let response = Response { endpoint: address, body: response.encode_to_vec() };
+                    self.push(response, self.response_patience);
                 }
+                Output::Ended(story) => self.records.add(*story),
                 Output::Send { on, message } => {
                     let body = message.encode_to_vec();
                     self.sockets.link().reply(ConnectionId(on.0), LINK_KIND, body);
@@ -247,6 +337,10 @@ impl Server {
                 self.sockets.reply(envelope, cloudburst::encode(&reply));
             }
             Some(Requester::Tuple { gathering, index }) => self.gather(gathering, index, reply),
+            Some(Requester::Command(ticket)) => {
+                self.tickets.end(self.clock.elapsed(), ticket, result_of_command(reply));
+                self.send_ticket_replies();
+            }
             None => {}
         }
     }
@@ -257,18 +351,25 @@ impl Server {
         if gathering.get().is_complete() {
             let response = gathering.remove().into_response();
             if self.restarts.end(&response.endpoint, number) {
-                self.push(response);
+                self.push(response, ANNA_PATIENCE);
             }
         }
     }
 
-    fn push(&mut self, response: Response) {
-        self.sockets.push(&response.endpoint, response.body);
+    fn push(&mut self, response: Response, patience: Duration) {
+        self.responses.push(&mut self.sockets, self.clock.elapsed(), response, patience);
     }
 }
 
-fn service_of(port: usize) -> Service {
-    PORTS[port].1
+/// A put has no version, and so gives 0.
+fn result_of_command(reply: Reply) -> Result<u32, String> {
+    match reply {
+        Reply::Deployed(result) => result,
+        Reply::Written(result) => result.map(|()| 0),
+        Reply::Generic(_) | Reply::Names(_) | Reply::Entry(_) => {
+            Err("the scheduler has given the reply of another request".to_owned())
+        }
+    }
 }
 
 /// A sender has shown the cluster key, so its fields are not counted.

@@ -40,4 +40,4 @@ pub use files::{FromFiles, check_private};
 pub use gateway::{Addresses, Gateway, Serving};
 pub use options::{GatewayError, Options};
 pub use tls::TlsFiles;
-pub use web_page::refuse as refuse_web_pages;
+pub use web_page::{refuse as refuse_web_pages, refuse_other_origins};

@@ -26,6 +26,14 @@ pub async fn refuse(request: Request, next: Next) -> Response {
     }
 }
 
+/// A layer for servers that other machines reach by name: refuses only the requests of pages of another origin.
+pub async fn refuse_other_origins(request: Request, next: Next) -> Response {
+    match check_origin(request.uri(), request.headers()) {
+        Ok(()) => next.run(request).await,
+        Err(why) => Problem::from(why).into_response(),
+    }
+}
+
 /// Both checks below.
 pub(crate) fn check(uri: &Uri, headers: &HeaderMap) -> Result<(), Error> {
     check_origin(uri, headers).and_then(|()| check_host(uri, headers))

@@ -34,11 +34,11 @@ use aft_grpc_http::{AdminAccess, Operator, Viewer};
 use aft_node::RunningTransaction;
 use aft_transport::http::{self, EVENTS_PATH, INSPECT_PATH};
 use async_trait::async_trait;
+use axum::Router;
 use axum::extract::{FromRef, State};
 use axum::http::StatusCode;
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::{Json, Router};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
@@ -188,11 +188,15 @@ async fn route_and_serve(listener: TcpListener, admin: Admin) {
 }
 
 async fn show_metrics(State(admin): State<Admin>) -> impl IntoResponse {
-    let further = admin.daemon.publish().await;
+    metrics_response(&admin.prometheus, &admin.daemon.publish().await)
+}
+
+/// The response for `/metrics`: the recorded metrics, those of the process, and `further` ones in Prometheus's text format.
+pub fn metrics_response(prometheus: &PrometheusHandle, further: &str) -> Response {
     process_metrics::publish();
-    admin.prometheus.run_upkeep();
+    prometheus.run_upkeep();
     let content_type = [("content-type", "text/plain; version=0.0.4")];
-    (content_type, admin.prometheus.render() + &further + &process_metrics::render_cpu())
+    (content_type, prometheus.render() + further + &process_metrics::render_cpu()).into_response()
 }
 
 async fn livez(State(admin): State<Admin>) -> impl IntoResponse {
@@ -211,7 +215,5 @@ async fn readyz(
 ) -> impl IntoResponse {
     let sees_reasons = operator.is_ok();
     let readiness = admin.daemon.readiness().await;
-    let readiness = if sees_reasons { readiness } else { readiness.without_reasons() };
-    let code = if readiness.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (code, Json(readiness.to_json()))
+    if sees_reasons { readiness } else { readiness.without_reasons() }
 }

@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use axum::Json;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+
 /// One condition for new work.
 pub struct Check {
     /// The name in `/readyz`.
@@ -23,6 +27,13 @@ impl Check {
 
 /// All conditions for new work. A daemon is ready if all of them hold.
 pub struct Readiness(pub Vec<Check>);
+
+impl IntoResponse for Readiness {
+    fn into_response(self) -> Response {
+        let code = if self.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+        (code, Json(self.to_json())).into_response()
+    }
+}
 
 impl Readiness {
     /// Whether all conditions hold.

@@ -11,7 +11,7 @@ use opentelemetry_sdk::trace::SpanData;
 use super::collector::{Collector, Loss};
 use super::settings::Settings;
 use super::spans::SpanMaker;
-use super::{Tracer, Visit};
+use super::{CallTrace, Tracer, Visit};
 use crate::clock;
 use crate::logging::LogOnChange;
 
@@ -24,9 +24,15 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// How long the end of the process waits for the last spans.
 const LAST_SPANS_WITHIN: Duration = Duration::from_secs(1);
 
+/// What the thread makes spans of.
+enum Traced {
+    Visit(Visit),
+    Call(CallTrace),
+}
+
 /// The worker's end of the queue. Dropping it waits a moment for the last spans.
 pub(super) struct Queue {
-    visits: Sender<Visit>,
+    visits: Sender<Traced>,
     dropped: Counter,
     /// Dropped to end the thread.
     running: Option<Sender<()>>,
@@ -36,8 +42,16 @@ pub(super) struct Queue {
 
 impl Queue {
     pub(super) fn push(&self, visit: Visit) {
-        if let Err(full) = self.visits.try_send(visit) {
-            self.dropped.increment(full.into_inner().spans.len() as u64);
+        self.push_spans(visit.spans.len(), Traced::Visit(visit));
+    }
+
+    pub(super) fn push_call(&self, call: CallTrace) {
+        self.push_spans(1 + call.runs.len(), Traced::Call(call));
+    }
+
+    fn push_spans(&self, count: usize, traced: Traced) {
+        if self.visits.try_send(traced).is_err() {
+            self.dropped.increment(count as u64);
         }
     }
 }
@@ -88,7 +102,7 @@ fn spans_with(result: &'static str) -> Counter {
 fn export(
     collector: &Collector,
     mut maker: SpanMaker,
-    waiting: &Receiver<Visit>,
+    waiting: &Receiver<Traced>,
     is_running: &Receiver<()>,
 ) {
     let mut error_log = LogOnChange::new("cannot send traces to --otlp-endpoint");
@@ -118,12 +132,15 @@ fn export(
 }
 
 /// The spans of waiting visits. `None` if there are none.
-fn batch(maker: &mut SpanMaker, waiting: &Receiver<Visit>) -> Option<Vec<SpanData>> {
+fn batch(maker: &mut SpanMaker, waiting: &Receiver<Traced>) -> Option<Vec<SpanData>> {
     let mut spans = Vec::new();
     while spans.len() < BATCH_SPANS
-        && let Ok(visit) = waiting.try_recv()
+        && let Ok(traced) = waiting.try_recv()
     {
-        maker.add(&visit, &mut spans);
+        match traced {
+            Traced::Visit(visit) => maker.add(&visit, &mut spans),
+            Traced::Call(call) => maker.add_call(&call, &mut spans),
+        }
     }
     (!spans.is_empty()).then_some(spans)
 }

@@ -5,9 +5,11 @@
 //!
 //! - This file collects the spans, on the worker's thread.
 //! - `spans`: the ids, the sampling and the attributes of the spans, in the types of OpenTelemetry's SDK.
+//! - `calls`: the spans of a scheduler.
 //! - `exporter`: a thread that sends the spans. A full queue drops spans, so the collector never slows a request.
 //! - `settings`, `collector` and `tls`: where the spans go, and how.
 
+mod calls;
 mod collector;
 mod exporter;
 mod settings;
@@ -24,6 +26,7 @@ use aft_node::{
     TokenRequest,
 };
 use aft_storage::clock::wall_ns;
+pub use calls::{CallTrace, RunTrace};
 use exporter::Queue;
 pub use exporter::start;
 pub use settings::url_at;
@@ -88,6 +91,11 @@ pub struct Tracer {
 impl Tracer {
     fn new(queue: Queue) -> Self {
         Self { queue, requests: Map::default(), commits: Map::default(), visits: Map::default() }
+    }
+
+    /// A call has ended at a scheduler.
+    pub fn call_ended(&self, call: CallTrace) {
+        self.queue.push_call(call);
     }
 
     /// A request goes to the node, after it has waited for this time.

@@ -23,7 +23,7 @@ pub(super) struct SpanMaker {
 
 /// The id of the span above a span.
 #[derive(Clone, Copy)]
-enum Parent {
+pub(super) enum Parent {
     /// A span of this process.
     Here(u64),
     /// A span of the client, or of another node.
@@ -31,13 +31,17 @@ enum Parent {
 }
 
 impl SpanMaker {
+    /// All nodes decide alike for one trace.
+    pub(super) fn is_in_share(&self, trace: u128) -> bool {
+        f64::from(trace as u32) < self.sampler.share * (f64::from(u32::MAX) + 1.0)
+    }
+
     /// Appends the spans of a visit, if its trace is recorded.
     pub(super) fn add(&mut self, visit: &Visit, spans: &mut Vec<SpanData>) {
         let of_id = |attempt: &AttemptId| xxh3_128(attempt.transaction_id().as_str().as_bytes());
         let trace = visit.parent.map(|parent| parent.trace).or(visit.attempt.as_ref().map(of_id));
         let trace = trace.unwrap_or_else(|| self.random.u128(1..));
-        // All nodes decide alike for one trace.
-        let by_share = f64::from(trace as u32) < self.sampler.share * (f64::from(u32::MAX) + 1.0);
+        let by_share = self.is_in_share(trace);
         let decider = visit.parent.filter(|_| self.sampler.follows_parent);
         if !decider.map_or(by_share, |parent| parent.is_sampled) {
             return;
@@ -95,7 +99,7 @@ fn is_store(span: &Span) -> bool {
 }
 
 /// A span that has no place in a trace yet.
-fn span(
+pub(super) fn span(
     name: &'static str,
     span_kind: SpanKind,
     (began_ns, ended_ns): (u64, u64),
@@ -120,7 +124,7 @@ fn span(
     }
 }
 
-fn placed(span: SpanData, trace: u128, id: u64, parent: Option<Parent>) -> SpanData {
+pub(super) fn placed(span: SpanData, trace: u128, id: u64, parent: Option<Parent>) -> SpanData {
     let span_context =
         SpanContext::new(trace.into(), id.into(), TraceFlags::SAMPLED, false, TraceState::NONE);
     let (parent_span_id, parent_span_is_remote) = match parent {

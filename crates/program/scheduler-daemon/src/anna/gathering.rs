@@ -99,7 +99,9 @@ impl Gathering {
         let fields_max = FIELDS_MAX / request.tuples.len().max(1);
         let mut requests = Vec::with_capacity(request.tuples.len());
         for (index, tuple) in request.tuples.iter().enumerate() {
-            let translated = if is_get {
+            let translated = if tuple.key.is_empty() {
+                Err(BadMessage::EmptyKey)
+            } else if is_get {
                 Ok(Request::Get(tuple.key.clone()))
             } else {
                 tuples::write_of(tuple, fields_max)
@@ -138,8 +140,8 @@ impl Gathering {
     }
 
     fn refuse(&mut self, index: usize, why: &BadMessage) {
-        why.log();
         if let Some(tuple) = self.response.tuples.get_mut(index) {
+            why.log_for(Some(&tuple.key));
             tuple.payload = Bytes::new();
             tuple.set_error(why.anna_error());
         }
@@ -147,7 +149,7 @@ impl Gathering {
 
     /// Anna's client ignores the error of a response, so each tuple has it, too.
     fn refuse_all(&mut self, why: &BadMessage) {
-        why.log();
+        why.log_for(self.response.tuples.first().map(|tuple| tuple.key.as_str()));
         let error = why.anna_error();
         self.response.set_error(error);
         self.response.detail = why.to_string();

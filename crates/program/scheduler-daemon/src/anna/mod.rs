@@ -13,15 +13,10 @@ mod tuples;
 use bytes::Bytes;
 use prost::Message;
 
+use crate::responses::Response;
 pub(crate) use gathering::Gathering;
 pub(crate) use restarts::Restarts;
 pub(crate) use routing::route;
-
-/// A response, with the endpoint of the client's PULL socket.
-pub(crate) struct Response {
-    pub(crate) endpoint: String,
-    pub(crate) body: Vec<u8>,
-}
 
 /// Decodes the fields in front of the first damaged one. `Head` has no repeated field, so nothing needs to be counted.
 fn salvage<Head: Message + Default>(message: Bytes) -> Head {

@@ -115,6 +115,12 @@ fn a_write_that_fails_leaves_the_other_tuples_alone() {
 }
 
 #[test]
+fn an_empty_key_is_refused_and_not_missing() {
+    let (gathering, _) = Gathering::begin(message(RequestType::Get, vec![key("")])).unwrap();
+    assert_eq!(errors_of(&response_of(gathering)), [AnnaError::Invalid]);
+}
+
+#[test]
 fn a_request_with_too_many_tuples_is_refused_as_a_whole() {
     let get = message(RequestType::Get, vec![key("key"); TUPLES_MAX + 1]);
     let (gathering, requests) = Gathering::begin(get).unwrap();
