@@ -50,7 +50,7 @@ def reference(monkeypatch):
 def test_each_next_introduces_the_executor(scene):
     before = scene.request.executor
     hello = scene.start(functions.echo).next.hello
-    assert scene.request.executor == before != 0
+    assert scene.request.sender == scene.request.executor == before != 0
     assert (hello.name, hello.protocol) == ("127.0.0.7:3", 1)
     assert hello.schedulers == ["127.0.0.1", "127.0.0.2:5015"]
 

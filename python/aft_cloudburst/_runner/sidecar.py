@@ -11,10 +11,10 @@ from .transport import CallTransport, ConnectionLost, Exchange, Transport
 class Connection:
     """Only one thread at a time may use it."""
 
-    def __init__(self, transport: Transport, executor: int) -> None:
+    def __init__(self, transport: Transport, executor: int, sender: int) -> None:
         self.transport = transport
         #: A request that only names its sender. Parsing is the cheapest way to copy it.
-        self._names = ExecutorRequest(sender=random_number(), executor=executor).SerializeToString()
+        self._names = ExecutorRequest(sender=sender, executor=executor).SerializeToString()
         self._accesses = 0
 
     def new_request(self) -> Any:
@@ -51,11 +51,15 @@ class Sidecar:
         self._transports: List[Transport] = []
         forks.at_fork(in_child=self._leave_to_parent)
 
-    def connect(self, is_quiet: bool = True) -> Connection:
-        """Open a connection, which lasts as long as the process."""
-        transport = self._new_transport(is_quiet)
+    def connect(self, is_main: bool = False) -> Connection:
+        """Open a connection, which lasts as long as the process.
+
+        The main one is that on which the main process asks for tasks. Its number names the executor.
+        """
+        transport = self._new_transport(is_quiet=not is_main)
         self._transports.append(transport)
-        return Connection(transport, self._options.executor)
+        executor = self._options.executor
+        return Connection(transport, executor, sender=executor if is_main else random_number())
 
     def _new_transport(self, is_quiet: bool) -> Transport:
         if self._options.transport == "call":

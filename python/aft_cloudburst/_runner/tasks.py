@@ -40,7 +40,7 @@ class TaskLoop:
         self._sidecar = sidecar
         self._options = options
         self._role = role
-        self._connection = sidecar.connect(is_quiet=role.source_id is not None)
+        self._connection = sidecar.connect(is_main=role.source_id is None)
         self._shared = Shared(options, OutsideStore(sidecar, options.deadline_s))
         self._performer = Performer(self._shared, role.source_directory)
         introduction = self._connection.new_request()
