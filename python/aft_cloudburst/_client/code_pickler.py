@@ -7,7 +7,7 @@ import pickle
 import sys
 import types
 from importlib import import_module
-from typing import AbstractSet, Any, Callable, Dict, Iterator, List, NamedTuple, Optional, Set, Tuple
+from typing import AbstractSet, Any, AnyStr, Callable, Dict, Iterator, List, NamedTuple, Set, Tuple
 
 from .._code.names import SCRIPT, classes_in, is_found_by_name, recipe_for
 from .._code.pickles import PROTOCOL
@@ -20,6 +20,8 @@ _SPARE_BYTES_MAX = 1 << 20
 _SECRET_CHARACTERS_MIN = 12
 #: How many objects the search for the cause of a failure tries to pickle.
 _SUSPECTS_MAX = 200
+#: Cloudpickle has its own ways for these.
+_COPIED = type, types.FunctionType, types.MethodType, type(AnyStr)
 
 
 class Pickled(NamedTuple):
@@ -135,12 +137,11 @@ def _is_script_class(value: Any) -> bool:
 def _check_name_of(value: Any) -> None:
     """Refuse an object that pickles itself as a name in the script, which no executor has."""
     kind = type(value)
-    is_copied = issubclass(kind, (type, types.FunctionType, types.MethodType))
-    module: Optional[str] = None if is_copied else getattr(value, "__module__", None)
-    if module == SCRIPT and kind.__reduce__ is not object.__reduce__:
-        has_name = kind.__module__ != "typing" and isinstance(value.__reduce__(), str)
-        if has_name:
-            raise pickle.PicklingError("its pickle is only a name in the main script")
+    if issubclass(kind, _COPIED) or kind.__reduce__ is object.__reduce__:
+        return
+    name = value.__reduce__() if getattr(value, "__module__", None) == SCRIPT else None
+    if isinstance(name, str):
+        raise pickle.PicklingError(f"the pickle of {name!r} is only a name in the main script")
 
 
 def _variables_of(value: Any) -> List[Tuple[str, Any]]:
