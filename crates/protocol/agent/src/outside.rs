@@ -89,7 +89,7 @@ impl<R> Agent<R> {
 
     /// Ends the run, so that its call is retried. Without a run, only the sender can try again.
     fn give_up_outside(&mut self, access: &OutsideAccess, why: String) {
-        let Some(order) = access.run else { return self.answer(access.id, Reply::Refusal(why)) };
+        let Some(order) = access.run else { return self.answer(access.id, Reply::Ended(why)) };
         // The door's own code would speak of the call's transaction, whose outcome is not in doubt.
         let failure = retryable(ErrorCode::Aborted, "outside_failed", &why);
         self.end_run(order, Ending::Stopped(failure.into()));

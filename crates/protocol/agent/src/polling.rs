@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aft_api::v1::Entry;
-use aft_calls::key_digest;
+use aft_calls::{Run, key_digest};
 
 /// A function polls a key if it has missed it this often.
 pub(crate) const MISSES_MIN: u32 = 20;
@@ -31,14 +31,20 @@ impl AskedKey {
 pub(crate) struct Polling {
     /// How often each key was missing, by its digest. The door limits the keys that a transaction reads.
     misses: BTreeMap<u64, u32>,
-    /// A key that was missing has appeared.
+    /// A key has appeared during the call.
     pub(crate) has_waited: bool,
+    /// As in the order.
+    began_ns: u64,
     look_at: Duration,
     /// The polled key that had a value outside of the transaction, at a look since the last get.
     pub(crate) found_outside: Option<u64>,
 }
 
 impl Polling {
+    pub(crate) fn new(run: &Run) -> Self {
+        Self { has_waited: run.has_waited, began_ns: run.began_ns, ..Self::default() }
+    }
+
     pub(crate) fn has_missed(&self, digest: u64) -> bool {
         self.misses.contains_key(&digest)
     }
@@ -59,7 +65,9 @@ impl Polling {
     pub(crate) fn note(&mut self, key: AskedKey, entry: &Entry) -> bool {
         let is_found_outside = self.found_outside.take_if(|found| *found == key.digest).is_some();
         if !key.is_missing_in(entry) {
-            self.has_waited |= self.misses.remove(&key.digest).is_some();
+            // A function that polls must read the same whether or not its first get has come too early.
+            let is_new = self.began_ns != 0 && entry.timestamp_ns > self.began_ns;
+            self.has_waited |= self.misses.remove(&key.digest).is_some() || is_new;
             return false;
         }
         let misses = self.misses.entry(key.digest).or_default();

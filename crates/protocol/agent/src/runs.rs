@@ -270,7 +270,8 @@ impl<R> Agent<R> {
         let Some(run) = self.runs.get_mut(&order) else { return };
         let is_held = run.transaction.has_attempt();
         let held_id = if is_held { run.transaction.id.clone() } else { String::new() };
-        let done = run.done(Ending::Finished(Finished { held_id, ..finished }));
+        let has_waited = run.transaction.polling.has_waited;
+        let done = run.done(Ending::Finished(Finished { held_id, has_waited, ..finished }));
         let bytes = done.encoded_len();
         if bytes > LINK_BYTES_MAX {
             let why = format!("the result has more than {LINK_BYTES_MAX} bytes");

@@ -51,6 +51,7 @@ pub(crate) struct Transaction {
 impl Transaction {
     pub(crate) fn new(run: Run) -> Self {
         Self {
+            polling: Polling::new(&run),
             run,
             fingerprint: Bytes::new(),
             attempt: String::new(),
@@ -58,7 +59,6 @@ impl Transaction {
             read: BTreeSet::new(),
             written: BTreeSet::new(),
             asked: Vec::new(),
-            polling: Polling::default(),
         }
     }
 

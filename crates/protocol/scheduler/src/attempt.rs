@@ -64,6 +64,8 @@ pub(crate) struct Attempt {
     pub(crate) last_executor: Option<ExecutorId>,
     /// The last sink has added its result to the set under the output key.
     pub(crate) has_merged_output: bool,
+    /// A function has waited for a key, so the later ones must not read older versions than it has.
+    pub(crate) has_waited: bool,
 }
 
 impl Attempt {
@@ -87,6 +89,7 @@ impl Attempt {
             began_at: now,
             last_executor: None,
             has_merged_output: false,
+            has_waited: false,
         };
         (attempt, first)
     }

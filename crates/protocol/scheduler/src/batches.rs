@@ -7,6 +7,7 @@ use prost::Message;
 use crate::attempt::Progress;
 use crate::call::{CallNumber, CallState};
 use crate::cluster::ExecutorId;
+use crate::locality::has_references;
 use crate::orders::{Placement, Work};
 use crate::scheduler::Scheduler;
 
@@ -61,6 +62,8 @@ impl Scheduler {
             let is_fit = is_same && call.dag.can_batch(first.step) && !call.retries.runs_alone;
             (is_fit && matches!(attempt.steps[first.step], Progress::Ready))
                 .then(|| (number, Arguments { values: attempt.arguments_of(call, first.step) }))
+                // Only the call's own transaction can read a reference.
+                .filter(|(_, arguments)| !has_references(&arguments.values))
         };
         let mut members: Vec<(CallNumber, Arguments)> = Vec::new();
         let mut bytes = 0;

@@ -27,6 +27,10 @@ impl Locality {
     }
 }
 
+pub(crate) fn has_references(arguments: &[Value]) -> bool {
+    references_in(arguments).next().is_some()
+}
+
 fn references_in(arguments: &[Value]) -> impl Iterator<Item = u64> {
     let bodies = arguments.iter().map(|value| &value.body);
     bodies

@@ -76,6 +76,10 @@ impl Retries {
         *self.losses.entry(step).or_default() += 1;
     }
 
+    pub(crate) fn has_had_conflict(&self) -> bool {
+        self.conflicts.count > 0
+    }
+
     /// Whether the line has not helped, so that somebody else writes the call's keys. No session token names such commits.
     pub(crate) fn has_unknown_rival(&self) -> bool {
         self.conflicts.count > 1
@@ -143,7 +147,8 @@ impl Scheduler {
             call.retries.avoided = Some(sidecar);
             self.back_off(number, &failure.detail);
         } else if failure.error_code() == ErrorCode::IdReused {
-            let why = "a call with other arguments has taken effect under this client_id";
+            let why = "a call with other arguments has taken effect under this client_id; unless this call repeats that one, give \
+                       each call an id of its own, or start the schedulers with --client-id client";
             self.answer(number, Answer::Error(why.to_owned()));
         } else {
             self.answer(number, Answer::Error(failure.detail.clone()));

@@ -197,6 +197,10 @@ impl Scheduler {
         let CallState::Running(attempt) = &call.state else { return None };
         let mut run = attempt.run_of(call, placement.step);
         run.executor = placement.executor.executor;
+        // After a conflict, the branches keep to the same versions, or a frequent writer would part them again.
+        if !run.branch.is_empty() && !call.retries.has_had_conflict() {
+            run.began_ns = self.unix_ms(attempt.began_at).saturating_mul(1_000_000);
+        }
         let code = &call.dag.steps[placement.step].code;
         self.cluster.attach_code(placement.executor, code, run.task.as_mut()?);
         if self.config.prefers_locality {
@@ -282,6 +286,7 @@ impl Scheduler {
         let Some(attempt) = call.attempt() else { return };
         attempt.last_executor = Some(executor);
         attempt.has_merged_output |= finished.has_merged_output;
+        attempt.has_waited |= finished.has_waited;
         let ready = attempt.finish((&dag, plan), step, finished.results, finished.token);
         self.go_on(number, &dag, ready);
     }

@@ -35,6 +35,7 @@ impl Attempt {
             handover: handover.into(),
             token_chars_max: plan.token_chars_max,
             isolation: dag.isolation,
+            has_waited: self.has_waited,
             ..Run::default()
         }
     }

@@ -585,6 +585,12 @@ pub struct Run {
     /// As in aft.v1.TransactRequest.
     #[prost(enumeration = "::aft_api::v1::Isolation", optional, tag = "10")]
     pub isolation: ::core::option::Option<i32>,
+    /// An earlier function has waited for a key, so this branch reads the latest commits, too.
+    #[prost(bool, tag = "11")]
+    pub has_waited: bool,
+    /// A branch that reads a version from after this time counts as having waited for it. 0 for no such time.
+    #[prost(uint64, tag = "12")]
+    pub began_ns: u64,
 }
 /// Commits the attempt that a run holds. The scheduler sends this once. The sidecar replies with `response`.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -740,6 +746,9 @@ pub struct Finished {
     /// As in Report.
     #[prost(bool, tag = "5")]
     pub has_merged_output: bool,
+    /// As in Run.
+    #[prost(bool, tag = "6")]
+    pub has_waited: bool,
 }
 /// What the sidecar does with the transaction when the function has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
