@@ -690,12 +690,13 @@ pub(crate) fn entry_bytes(entry: &Entry) -> usize {
 
 /// `wall_ns` is the timestamp of the transaction's own writes.
 pub(crate) fn entry(key: String, read: ReadValue, wall_ns: u64) -> Entry {
-    let Some(value) = read.value else { return Entry { key, ..Entry::default() } };
-    let (timestamp_ns, lattice) = match read.source {
-        ValueSource::Committed(version) => (version.timestamp.0, 0),
-        ValueSource::Foreign(timestamp) => (timestamp, 0),
-        ValueSource::Lattice(kind) => (0, kind as u32),
-        ValueSource::OwnWrite | ValueSource::Nothing => (wall_ns, 0),
+    let lattice = if let ValueSource::Lattice(kind) = read.source { kind as u32 } else { 0 };
+    let Some(value) = read.value else { return Entry { key, lattice, ..Entry::default() } };
+    let timestamp_ns = match read.source {
+        ValueSource::Committed(version) => version.timestamp.0,
+        ValueSource::Foreign(timestamp) => timestamp,
+        ValueSource::Lattice(_) => 0,
+        ValueSource::OwnWrite | ValueSource::Nothing => wall_ns,
     };
     let expires_ms = if read.expires == Timestamp::NEVER { 0 } else { read.expires.0 / 1_000_000 };
     Entry { key, value: Some(value), timestamp_ns, expires_ms, lattice, ..Entry::default() }

@@ -128,6 +128,7 @@ async fn look_up_missing(
 struct Shown {
     place: usize,
     head: Key,
+    has_head: bool,
     lattice: LatticeType,
     committed: BTreeSet<Bytes>,
     /// The other members of Anna's set.
@@ -155,7 +156,14 @@ async fn show(
         let committed: BTreeSet<_> =
             segments.members_of(head, plain::counts(read)).cloned().collect();
         let surplus = &plain::members_in(read, lattice)? - &committed;
-        shown.push(Shown { place, head: head.key.clone(), lattice, committed, surplus });
+        shown.push(Shown {
+            place,
+            head: head.key.clone(),
+            has_head: of_head.is_some(),
+            lattice,
+            committed,
+            surplus,
+        });
     }
     let mut doubtful = Vec::new();
     for set in shown.iter_mut().filter(|set| !set.surplus.is_empty()) {
@@ -163,19 +171,21 @@ async fn show(
         doubtful.push(Surplus { key, head: set.head.clone(), members: &mut set.surplus });
     }
     plain::keep_foreign(task, doubtful).await?;
-    for Shown { place, lattice, mut committed, mut surplus, .. } in shown {
+    for Shown { place, has_head, lattice, mut committed, mut surplus, .. } in shown {
         committed.append(&mut surplus);
-        reads[place] = read_of(committed, lattice);
+        // All members of Anna's set may come from commits that the reader does not see.
+        reads[place] = match has_head || !committed.is_empty() {
+            true => read_of(committed, lattice),
+            false => ReadValue::new(None, ValueSource::Nothing),
+        };
     }
     Ok(())
 }
 
-/// Anna shows an empty set as missing, and so do all stores.
+/// Anna shows an empty set as missing, and so do all stores. The source still tells that the key takes members.
 fn read_of(members: BTreeSet<Bytes>, lattice: LatticeType) -> ReadValue {
-    if members.is_empty() {
-        return ReadValue::new(None, ValueSource::Nothing);
-    }
-    ReadValue::new(Some(sets::payload_of(members)), ValueSource::Lattice(lattice))
+    let payload = (!members.is_empty()).then(|| sets::payload_of(members));
+    ReadValue::new(payload, ValueSource::Lattice(lattice))
 }
 
 fn with_own_members(
