@@ -176,6 +176,14 @@ def check_sets(door: Door) -> None:
     assert door.refusal(claim) == ("PRECONDITION_FAILED", "member_exists")
 
 
+def extend_a_set(door: Door) -> None:
+    """Add so many members to a set of `write_sets` that its own ones move into a segment."""
+    added = [b"%020d" % number for number in range(500)]
+    door.do({"merge": {"key": "sets/plain", "members": added}})
+    extended = door.do(get("sets/plain", sets=True)).results[0].entries[0]
+    assert list(anna_pb2.SetValue.FromString(extended.value).values) == [*added, b"a", b"b"]
+
+
 def pack(directory: Path, target: Path) -> None:
     """Keep a directory as a fixture, without the names of its owners."""
 

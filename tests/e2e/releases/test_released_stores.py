@@ -145,6 +145,8 @@ def test_the_store_opens_whole_and_takes_writes(file, stores, launch):
         if "0.9.0" in up_to(file.parent.name) and file.name.startswith(WITH_SETS):
             with Door(daemon.ipc) as door:
                 stored.check_sets(door)
+                if not is_first:
+                    stored.extend_a_set(door)
         assert daemon.terminate() == 0
 
 

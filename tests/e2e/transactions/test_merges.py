@@ -1,4 +1,4 @@
-"""The step `merge` on the stores without plain keys, and in a copy of Anna."""
+"""The step `merge` on the stores without plain keys, on Anna, and in a copy of Anna."""
 
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -6,10 +6,10 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from aft._wire import anna_pb2
 
-from anna import storage
+from anna import ReaderAt, storage
 from children import options_of
-from daemon import BINARY
-from door import delete, get
+from daemon import BINARY, until
+from door import delete, get, put
 from ports import free_offset
 
 
@@ -76,3 +76,60 @@ def test_a_copy_of_anna_has_only_the_new_members_of_a_deleted_set(serve, server,
     backup = [BINARY, "backup", "--known-keys-only", *storage(server), place / "backup"]
     subprocess.run(backup, check=True)
     assert members(door_of(start(data=place / "backup", name="copy"))) == [b"new"]
+
+
+def merge_directly(server, *added):
+    with ReaderAt(server) as store:
+        store.put("set", anna_pb2.SET, anna_pb2.SetValue(values=added).SerializeToString())
+
+
+def published(server):
+    with ReaderAt(server) as store:
+        return sorted(store.elements("set"))
+
+
+def test_a_reader_on_anna_sees_the_members_of_other_programs_and_of_no_later_commit(
+    serve, server, door_of
+):
+    door = door_of(serve("--anna-isolation"))
+    merge_directly(server, b"adopted")
+    before_all = door.do(get("set", sets=True), begin={}).attempt
+    door.do(merge(b"adopted", b"first"), put("revenue", b"1"))
+    audit = door.do(get("revenue"), begin={}).attempt
+    door.do(merge(b"second"), put("revenue", b"2"))
+    door.do(merge(b"third"), put("revenue", b"3"))
+    merge_directly(server, b"foreign")
+    everything = [b"adopted", b"first", b"foreign", b"second", b"third"]
+    until(lambda: published(server) == everything)
+    assert members_in(door.do(get("set", sets=True), attempt=before_all)) == [b"adopted", b"foreign"]
+    assert members_in(door.do(get("set", sets=True), attempt=audit)) == [
+        b"adopted",
+        b"first",
+        b"foreign",
+    ]
+    assert members(door) == everything
+
+
+@pytest.mark.parametrize("has_levels", ["true", "false"])
+def test_annas_set_gets_a_large_merge_before_its_response_and_none_that_aborts(
+    serve, server, door_of, has_levels
+):
+    door = door_of(serve(f"--anna-isolation={has_levels}"))
+    aborted = door.do(merge(b"aborted"), begin={}).attempt
+    assert members_in(door.do(get("set", sets=True), attempt=aborted)) == [b"aborted"]
+    door.do(attempt=aborted, abort={})
+    many = [b"%020d" % number for number in range(100_000)]
+    assert door.do(merge(*many)).token
+    assert published(server) == many
+    door.do(merge(b"last"))
+    assert members(door) == [*many, b"last"]
+
+
+def test_a_copy_of_anna_has_the_segments_of_a_set(serve, server, start, door_of, place):
+    door = door_of(serve("--anna-isolation"))
+    many = [b"%020d" % number for number in range(1_000)]
+    merge_directly(server, b"adopted")
+    door.do(merge(*many))
+    backup = [BINARY, "backup", "--known-keys-only", *storage(server), place / "backup"]
+    subprocess.run(backup, check=True)
+    assert members(door_of(start(data=place / "backup", name="copy"))) == [*many, b"adopted"]

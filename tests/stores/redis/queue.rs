@@ -185,6 +185,11 @@ async fn a_full_server_takes_what_makes_room_and_nothing_else() {
         (true, vec![put(&acknowledgement), dead_letter]),
         (true, vec![(message.clone(), None), (acknowledgement.clone(), None)]),
         (true, vec![("key/0".to_owned(), None), put("_aft.results/id")]),
+        (
+            true,
+            vec![("key/1".to_owned(), None), put("_aft.cloudburst/answer"), put("aft-future-1")],
+        ),
+        (false, vec![put("aft-future-2")]),
         (false, vec![put(&list.message_key(&id(2, "")))]),
         (false, vec![put(&acknowledgement), put("key/0")]),
         (false, vec![put("_aft.results/other")]),

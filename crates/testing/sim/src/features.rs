@@ -30,7 +30,7 @@ pub enum Feature {
     Sessions,
     /// Functions hand their transactions on in tokens. Chains fork and join, and single functions run twice.
     Chains,
-    /// Transactions read sets, and add members blindly, as claims, and as updates.
+    /// Transactions read sets, and add members in one function or in two.
     Sets,
     /// Schedulers run calls of DAGs on executors. Only this option starts that run.
     Calls,

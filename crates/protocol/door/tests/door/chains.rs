@@ -11,7 +11,7 @@ use aft_node::{Event, StoreRequest};
 use crate::additions::{reason, value};
 use crate::driver::{Driver, alone, begin, commit, get, put};
 
-fn sealing(name: &str, request: TransactRequest) -> TransactRequest {
+pub fn sealing(name: &str, request: TransactRequest) -> TransactRequest {
     let function = Some(v1::Function { name: name.into(), ..Default::default() });
     TransactRequest {
         function,
@@ -21,24 +21,24 @@ fn sealing(name: &str, request: TransactRequest) -> TransactRequest {
     }
 }
 
-fn first(id: &str, name: &str, step: Step) -> TransactRequest {
+pub fn first(id: &str, name: &str, step: Step) -> TransactRequest {
     let once = Some(v1::Once { id: id.into(), ..Default::default() });
     sealing(name, TransactRequest { once, ..begin(Isolation::ReadAtomic, step) })
 }
 
-fn resuming(tokens: &[String], step: Step) -> TransactRequest {
+pub fn resuming(tokens: &[String], step: Step) -> TransactRequest {
     let resume = Some(v1::Resume { tokens: tokens.to_vec(), ..Default::default() });
     TransactRequest { resume, ..alone(step) }
 }
 
-fn last(tokens: &[String]) -> TransactRequest {
+pub fn last(tokens: &[String]) -> TransactRequest {
     TransactRequest {
         end: Some(End::Commit(v1::Commit::default())),
         ..resuming(tokens, put(["done"]))
     }
 }
 
-fn token_of(response: TransactResponse) -> [String; 1] {
+pub fn token_of(response: TransactResponse) -> [String; 1] {
     assert_eq!(response.error, None);
     assert_ne!(response.next_token, "");
     [response.next_token]

@@ -40,7 +40,7 @@ use self::record::{COUNTER, REGISTER};
 use self::writers::Setting;
 use crate::judge::door::{Circumstances, count, judge};
 use crate::world::{Workload, World};
-use crate::{Feature, Options, Report, SITES_MAX, canary};
+use crate::{Feature, Options, Report, SITES_MAX, StoreKind, canary};
 
 /// A work stands for this number of [`Options::requests`].
 const REQUESTS_PER_WORK: usize = 20;
@@ -133,7 +133,7 @@ fn set_out(line: &Line, options: &Options, setting: Setting) {
         Some(Feature::Watch) => watch::set_out(line),
         Some(Feature::Queue) => queue::set_out(line, options),
         Some(Feature::Chains) => chains::set_out(line, options.flaw),
-        Some(Feature::Sets) => sets::set_out(line),
+        Some(Feature::Sets) => sets::set_out(line, options.store != StoreKind::Anna),
         Some(Feature::Calls) => calls::set_out(line),
         Some(Feature::Ranges | Feature::Absences | Feature::Sessions) | None => {
             let works = (options.requests / REQUESTS_PER_WORK).div_ceil(options.clients.max(1));
