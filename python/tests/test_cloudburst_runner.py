@@ -219,11 +219,13 @@ def test_a_batch_that_does_not_fit_its_calls_fails(scene):
 def test_a_batch_cannot_use_the_store(scene, reference):
     for function, argument in [
         (functions.put_and_ignore_errors, 1),
-        (functions.first, reference("key")),
         (functions.first, {"may join an output key"}),
     ]:
         scene.start(function, is_batching=True, batch=batch_of([argument], [argument]))
         assert [field.name for field, _ in scene.report.ListFields()] == ["needs_store"]
+    # A reference says nothing about the function's other calls.
+    scene.start(functions.first, is_batching=True, batch=batch_of([1], [reference("key")]))
+    assert "must run by itself" in scene.report.raised.text
 
 
 def test_a_bad_key_raises_at_once(scene):
@@ -283,8 +285,8 @@ def test_a_reference_leaves_under_cloudbursts_name(scene, reference):
     ("error", "text"),
     [
         (ValueError("no money"), "no money"),
-        (SystemExit(3), "3"),
-        (GeneratorExit(), ""),
+        (SystemExit(3), "SystemExit(3)"),
+        (GeneratorExit(), "GeneratorExit()"),
         (OSError("\udc80" + "é" * 9000), "\\udc80" + "é" * 994),
     ],
     ids=["error", "exit", "base", "long"],
@@ -293,7 +295,8 @@ def test_an_exception_is_reported_without_the_puts(scene, error, text):
     scene.start(functions.put_then_raise, error)
     raised = scene.report.raised
     assert scene.report.HasField("raised")
-    assert (raised.text, raised.class_name) == (text, type(error).__name__)
+    # Python 3.6 writes a comma after the only argument.
+    assert (raised.text.replace(",)", ")"), raised.class_name) == (text, type(error).__name__)
     assert "in put_then_raise" in raised.traceback
     assert "aft_cloudburst" not in raised.traceback
     assert len(raised.traceback) <= 4000

@@ -2,7 +2,7 @@
 
 import functools
 import os
-from typing import Any, List, Optional
+from typing import Any, Dict, List, Optional
 
 from .._protocol.fingerprints import digest_by_value
 from . import results, values
@@ -10,6 +10,7 @@ from .arguments import MissingKeys, arguments_of
 from .functions import Function, Functions
 from .large_values import LargeValues
 from .library import Library, Shared
+from .store import Stored
 from .task_store import TaskStore
 
 
@@ -62,7 +63,8 @@ class Performer:
 
     def _perform_batch(self, task: Any, function: Function, store: TaskStore, report: Any) -> None:
         rows = [
-            arguments_of(call.values, function.classes, store.read, True) for call in task.batch.calls
+            arguments_of(call.values, function.classes, _read_in_batch, True)
+            for call in task.batch.calls
         ]
         # Columns would drop the arguments that only some of the calls have.
         if len(set(map(len, rows))) > 1:
@@ -86,6 +88,11 @@ class Performer:
         if os.getpid() != self._pid:
             raise SystemExit
         return result
+
+
+def _read_in_batch(_keys: List[str]) -> Dict[str, Stored]:
+    # This is not `needs_store`, which would also end the batching of calls without references.
+    raise ValueError("a call with a reference needs its transaction, and so must run by itself")
 
 
 def _fingerprint_of(task: Any) -> bytes:

@@ -27,7 +27,9 @@ def describe(error: BaseException, raised: Any) -> None:
 
 def _text_of(error: BaseException) -> str:
     try:
-        return str(error)[:_TEXT_CHARACTERS_MAX]
+        # The text of an exit is only its status, and many errors have none.
+        text = str(error) if isinstance(error, Exception) else ""
+        return (text or repr(error))[:_TEXT_CHARACTERS_MAX]
     except (Exception, SystemExit):
         return f"<a {type(error).__name__} without a text>"
 
