@@ -62,11 +62,13 @@ def deploy_application(
 
 
 def versions(connection: Any, name: str) -> List[Dict[str, Any]]:
-    """List the versions of an application, as ``python -m aft_cloudburst versions --json`` does."""
+    """List the versions of an application. Raises ``RuntimeError`` if it was never deployed.
+
+    Each is a dict with ``application``, ``version``, ``is_current``, ``dags`` and ``deployed``.
+    """
     check_name(name)
-    listed: List[Dict[str, Any]] = json.loads(
-        channel.run(connection, channel.Command(versions=name)).json
-    )
+    reply = channel.run(connection, channel.Command(versions=name))
+    listed: List[Dict[str, Any]] = json.loads(reply.json)["versions"]
     return listed
 
 

@@ -132,7 +132,7 @@ def test_the_dags_of_an_application_switch_together_under_load_and_are_rolled_ba
     assert cloudburst.result("refunds") == load.result()
     # A DAG that had switched later than the other one would have repeated a fee.
     assert [fee for fee, _ in itertools.groupby(fees)] == [10, 20, 30, 20, 10]
-    listed = json.loads(cloudburst.operate("versions", "--json").stdout)
+    listed = json.loads(cloudburst.operate("versions", "--json").stdout)["versions"]
     assert [(row["version"], row["is_current"]) for row in listed] == [(1, True), (2, False), (3, False)]
 
 

@@ -110,9 +110,9 @@ def test_an_id_is_deduplicated_across_versions_and_a_continuation_takes_the_new_
 @pytest.mark.parametrize(
     ("function", "cause"),
     [
-        ("(Broken, ())", "the function 'charge' cannot be loaded: OSError: no model"),
+        ("(Broken, ())", '"charge" cannot be loaded: OSError: no model'),
         ("lambda cloudburst: only_here.value", "No module named 'only_here'"),
-        ("(Fatal, ())", "the function 'charge' cannot be loaded: its executor has died"),
+        ("(Fatal, ())", '"charge" cannot be loaded: its executor has died'),
     ],
     ids=["constructor", "module", "exit"],
 )
@@ -197,7 +197,7 @@ def test_a_restarted_scheduler_serves_what_is_deployed_and_rolls_it_back():
         assert cloudburst.operate("rollback", "sell").returncode == 0
         assert (cloudburst.run(payment("a")), cloudburst.result("a")) == (["old", "old"], 2)
         assert "has no version 3" in cloudburst.operate("rollback", "sell", "3").stderr
-        listed = json.loads(cloudburst.operate("versions", "sell", "--json").stdout)
+        listed = json.loads(cloudburst.operate("versions", "sell", "--json").stdout)["versions"]
         assert [(row["version"], row["is_current"]) for row in listed] == [(1, True), (2, False)]
 
 
