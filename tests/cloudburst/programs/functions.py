@@ -94,7 +94,7 @@ def _take_step(library, read, verb, words):
         library.send(read[words[0]], words[1])
     elif verb == "receive":
         while len(read.setdefault("inbox", [])) < words[0]:
-            read["inbox"] += library.recv()
+            read["inbox"] += [message for _sender, message in library.recv()]
             time.sleep(0.01)
     elif verb == "note":
         with open(words[0], "a") as notes:

@@ -6,12 +6,15 @@ from cloudburst_cluster import (
     PATIENCE_S,
     Dag,
     Installation,
+    Reference,
     at_gate,
     dump,
+    error_of,
     gate,
     running,
     runs,
 )
+from cloudburst_stores import only_anna
 from daemon import until
 
 
@@ -146,12 +149,23 @@ def test_an_output_key_counts_exactly(cloudburst, prefix, tmp_path):
     assert cloudburst.result(future) == cloudburst.result(prefix) == 11
 
 
-def test_the_key_of_a_future_counts_like_any_other(cloudburst):
+@pytest.mark.parametrize("has_output_key", [False, True], ids=["lasting", "expiring"])
+def test_a_call_that_writes_can_read_a_future(cloudburst, prefix, has_output_key):
+    part = cloudburst.single([["return", 1]], response_key=(prefix + "output") * has_output_key)
+    result = cloudburst.result(cloudburst.single([["get", part], ["count", prefix]], Reference(part)))
+    assert isinstance(result, dict), result
+    assert (result["inputs"], result["read"], cloudburst.result(prefix)) == ([1], {part: 1}, 1)
+
+
+@only_anna
+def test_an_update_of_a_future_fails_at_its_first_attempt(cloudburst, tmp_path):
     key = cloudburst.single([["return", 1]])
     cloudburst.result(key)
-    futures = [cloudburst.single([["count", key]]) for _ in range(3)]
-    results = list(map(cloudburst.result, futures))
-    assert cloudburst.result(key) == 4, results
+    error = error_of(
+        cloudburst.result(cloudburst.single([["note", str(tmp_path / "runs")], ["count", key]]))
+    )
+    assert f"{key} is the key of a future" in error
+    assert (runs(tmp_path / "runs"), cloudburst.result(key)) == (1, 1)
 
 
 def test_a_loser_that_polls_lets_its_producer_commit(cloudburst, prefix, tmp_path):

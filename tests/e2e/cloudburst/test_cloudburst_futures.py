@@ -1,5 +1,7 @@
 """Each call has a future of its own, and its output key is one more put of its commit."""
 
+import math
+
 import pytest
 
 from cloudburst_cluster import PATIENCE_S, Installation, Reference, at_gate, error_of, gate, running
@@ -46,7 +48,7 @@ def test_only_the_future_of_a_call_with_an_output_key_expires_by_default(cloudbu
     client = cloudburst.nodes[0].client
     until(lambda: all(client.get_many([*spare, lasting, prefix]).values()), PATIENCE_S)
     assert all(0 < client.ttl(future) <= 24 * 3600 for future in spare)
-    assert [client.ttl(key) for key in (lasting, prefix)] == [None, None]
+    assert [client.ttl(key) for key in (lasting, prefix)] == [math.inf] * 2
 
 
 def test_scripts_and_calls_read_the_future_of_a_call_without_writes(cloudburst):

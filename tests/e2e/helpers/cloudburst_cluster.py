@@ -180,7 +180,7 @@ class Cloudburst:
         self.installation, self._cleanup = installation, cleanup
         self.clients_use_anna = clients_use_anna
         self.place = cleanup.enter_context(temporary_place("aft-"))
-        self.environment = {**installation.environment(self.place), "STANDIN_ANNA_APART": "1"}
+        self.environment = installation.environment(self.place)
         self.cluster_key = str(self.place / "cluster.pem")
         subprocess.run([BINARY, "keys", "new", self.cluster_key], check=True, capture_output=True)
         machines = on_this_machine(_NODES + _SCHEDULERS_MAX)
