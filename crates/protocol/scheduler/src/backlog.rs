@@ -4,17 +4,31 @@ use std::collections::VecDeque;
 
 use crate::answering::Answer;
 use crate::call::{CallNumber, CallState};
+use crate::dag::{Dag, Step};
 use crate::line::Keys;
 use crate::scheduler::Scheduler;
 
 /// The most calls that run or commit, for each executor. More would only widen the time in which they can conflict.
 const ACTIVE_PER_EXECUTOR: usize = 16;
 
+/// Each has its own queues and its own limit, so that calls which wait for a few executors hold up no others.
+#[derive(Clone, Copy)]
+pub(crate) enum Lane {
+    Anywhere,
+    /// A function of the call needs a GPU, or has a place.
+    Restricted,
+}
+
 #[derive(Default)]
-pub(crate) struct Backlog {
+struct Queues {
     direct: VecDeque<CallNumber>,
     futures: VecDeque<CallNumber>,
     was_direct: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Backlog {
+    lanes: [Queues; 2],
     /// The log has said that work waits for executors.
     has_warned: bool,
 }
@@ -26,7 +40,7 @@ pub(crate) enum End {
     Back,
 }
 
-impl Backlog {
+impl Queues {
     /// The two kinds take turns, so that a direct call does not wait for a large batch.
     fn pop(&mut self, takes_futures: bool) -> Option<CallNumber> {
         let has_future = takes_futures && !self.futures.is_empty();
@@ -43,8 +57,8 @@ impl Scheduler {
     pub(crate) fn enter_backlog(&mut self, number: CallNumber, end: End) {
         // A cancelled call may have left a timer.
         let Some(call) = self.calls.get(number).filter(|call| !call.is_answered) else { return };
-        let backlog = &mut self.backlog;
-        let queue = if call.is_direct() { &mut backlog.direct } else { &mut backlog.futures };
+        let lane = &mut self.backlog.lanes[call.lane as usize];
+        let queue = if call.is_direct() { &mut lane.direct } else { &mut lane.futures };
         match end {
             End::Front => queue.push_front(number),
             End::Back => queue.push_back(number),
@@ -52,15 +66,27 @@ impl Scheduler {
         self.calls.set_state(number, CallState::Backlog);
     }
 
+    pub(crate) fn lane_of(&self, dag: &Dag) -> Lane {
+        let has_place =
+            |step: &Step| self.config.places.iter().any(|place| *place.function == *step.function);
+        let is_restricted = dag.functions().any(|step| step.needs_gpu || has_place(step));
+        if is_restricted { Lane::Restricted } else { Lane::Anywhere }
+    }
+
     pub(crate) fn admit_calls(&mut self) {
-        if self.backlog.is_empty() {
-            return;
+        for lane in [Lane::Anywhere, Lane::Restricted] {
+            if !self.backlog.lanes[lane as usize].is_empty() {
+                self.admit_from(lane);
+            }
         }
+    }
+
+    fn admit_from(&mut self, lane: Lane) {
         let active_max = ACTIVE_PER_EXECUTOR * self.cluster.executors();
         // An outage of the store must not start the deadlines of a whole batch.
         let takes_futures = self.cluster.has_ready_executor();
-        while self.calls.active() < active_max
-            && let Some(number) = self.backlog.pop(takes_futures)
+        while self.calls.active(lane) < active_max
+            && let Some(number) = self.backlog.lanes[lane as usize].pop(takes_futures)
         {
             let call = self.calls.get(number);
             let Some(call) = call.filter(|call| matches!(call.state, CallState::Backlog)) else {
@@ -102,6 +128,8 @@ impl Scheduler {
             let why = format!("gave up after {deadline:?}, because the scheduler has no executor");
             self.answer(number, Answer::Error(why));
         }
-        self.backlog.direct.retain(|number| self.calls.get(*number).is_some());
+        for lane in &mut self.backlog.lanes {
+            lane.direct.retain(|number| self.calls.get(*number).is_some());
+        }
     }
 }

@@ -11,6 +11,7 @@ use aft_core::timers::TimerId;
 use bytes::Bytes;
 
 use crate::attempt::Attempt;
+use crate::backlog::Lane;
 use crate::dag::{Dag, Plan};
 use crate::line::Keys;
 use crate::retries::Retries;
@@ -69,6 +70,8 @@ pub(crate) struct Call {
     /// Also the key of the future.
     pub(crate) id: String,
     pub(crate) dag: Arc<Dag>,
+    /// Changes only while the call neither runs nor commits.
+    pub(crate) lane: Lane,
     /// Of a deployed DAG.
     pub(crate) version: Option<u32>,
     pub(crate) arguments: BTreeMap<String, Arguments>,
@@ -156,8 +159,8 @@ pub(crate) struct Calls {
     direct: BTreeSet<CallNumber>,
     last_number: u64,
     bytes: usize,
-    /// The number of calls that run or commit.
-    active: usize,
+    /// The number of calls that run or commit, for each lane.
+    active: [usize; 2],
 }
 
 impl Calls {
@@ -184,15 +187,16 @@ impl Calls {
             self.by_output.remove(&(digest, number));
         }
         self.bytes -= call.bytes;
-        self.active -= usize::from(call.state.is_active());
+        self.active[call.lane as usize] -= usize::from(call.state.is_active());
         Some(call)
     }
 
     /// Returns the old state.
     pub(crate) fn set_state(&mut self, number: CallNumber, state: CallState) -> Option<CallState> {
         let call = self.by_number.get_mut(&number)?;
-        self.active += usize::from(state.is_active());
-        self.active -= usize::from(call.state.is_active());
+        let active = &mut self.active[call.lane as usize];
+        *active += usize::from(state.is_active());
+        *active -= usize::from(call.state.is_active());
         Some(std::mem::replace(&mut call.state, state))
     }
 
@@ -235,7 +239,7 @@ impl Calls {
         self.bytes
     }
 
-    pub(crate) fn active(&self) -> usize {
-        self.active
+    pub(crate) fn active(&self, lane: Lane) -> usize {
+        self.active[lane as usize]
     }
 }

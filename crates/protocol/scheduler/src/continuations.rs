@@ -62,9 +62,6 @@ impl Scheduler {
 
     /// Runs a continuation with the version that is current now.
     pub(crate) fn continue_with_found_dag(&mut self, number: CallNumber, mut next: DagCall) {
-        let once = self.once_of(&next);
-        let Some(call) = self.calls.get_mut(number) else { return };
-        let result = call.carried.take().unwrap_or_default();
         let Some(Found { dag, version }) = self.directory.find(&next.name) else {
             let name = abbreviated(&next.name);
             let why = format!(
@@ -72,6 +69,10 @@ impl Scheduler {
             );
             return self.answer(number, Answer::Error(why));
         };
+        let once = self.once_of(&next);
+        let lane = self.lane_of(&dag);
+        let Some(call) = self.calls.get_mut(number) else { return };
+        let result = call.carried.take().unwrap_or_default();
         for source in dag.functions().filter(|step| step.inputs.is_empty()) {
             next.arguments
                 .entry(source.function.to_string())
@@ -81,6 +82,7 @@ impl Scheduler {
         }
         let error = unsupported_feature_of(&next);
         call.dag = dag;
+        call.lane = lane;
         call.version = version;
         call.once = once;
         call.continuation =

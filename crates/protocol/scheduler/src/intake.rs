@@ -141,6 +141,7 @@ impl Scheduler {
         };
         Call {
             id,
+            lane: self.lane_of(&found.dag),
             dag: found.dag,
             version: found.version,
             arguments: call.arguments,
