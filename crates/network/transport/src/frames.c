@@ -20,7 +20,7 @@
 
 // The most frames of a message, and the most bytes after its first frame that is not empty. Requests have one frame, or an
 // envelope. A REQ socket sends an empty frame in front of its request, which may be large.
-enum { FRAMES_MAX = 256, LATER_BYTES_MAX = 1 << 20 };
+enum { FRAMES_MAX = 256, ENVELOPE_FRAME_BYTES_MAX = 255, LATER_BYTES_MAX = 1 << 20 };
 // ZMTP: the bytes of a greeting up to its version, and the whole greeting in the versions 2 and 3.
 enum { VERSION_END = 11, GREETING_2 = 12, GREETING_3 = 64 };
 // ZMTP: the flags of a frame.
@@ -101,7 +101,8 @@ static bool follow_frame(struct stream *stream) {
     }
     if (flags & MORE) {
         stream->frames++;
-        stream->has_bytes |= size > 0;
+        // The id of a request and the routes of proxies come before the body, which must not count as a later frame.
+        stream->has_bytes |= size > ENVELOPE_FRAME_BYTES_MAX;
     } else if (!(flags & COMMAND)) {
         // A command, such as a heartbeat, does not end the message around it.
         stream->frames = stream->later_bytes = 0;
