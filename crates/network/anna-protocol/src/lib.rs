@@ -9,4 +9,4 @@ pub mod client;
 mod metadata;
 pub mod server;
 
-pub use metadata::TEST_SERVER_MARK;
+pub use metadata::{FORMAT_KEY, FORMAT_OF_SCHEDULER, TEST_SERVER_MARK};

@@ -5,6 +5,11 @@ const FACTOR_PREFIX: &str = "ANNA_METADATA|replication|";
 /// A key that only the [server](crate::server) of this crate has. It is named like metadata, so that a read of it leaves
 /// no replication factor in a real Anna.
 pub const TEST_SERVER_MARK: &str = "ANNA_METADATA|aft-anna-server";
+/// The object whose timestamp is the number of a store's format.
+pub const FORMAT_KEY: &str = "aft~format";
+/// The number that a scheduler gives for [`FORMAT_KEY`]. It answers Anna's protocol with the keys of users, so a backup
+/// that took it for Anna would be empty. Earlier releases refuse this number as a newer format.
+pub const FORMAT_OF_SCHEDULER: u64 = u64::MAX;
 
 /// Whether a key holds metadata of Anna itself. Anna serves such a key without looking up its replication factor first.
 pub(crate) fn is_metadata(key: &str) -> bool {

@@ -281,6 +281,10 @@ impl Outbox {
         }
     }
 
+    pub(super) fn has_waiting(&self, endpoint: &str) -> bool {
+        self.peers.get(endpoint).is_some_and(|peer| !peer.queue.is_empty())
+    }
+
     /// Whether the queue has room for one more message of `bytes` bytes to this address.
     pub(super) fn has_room(&self, endpoint: &str, bytes: usize) -> bool {
         let queued = self.peers.get(endpoint).map_or(0, |peer| peer.queued_bytes);
@@ -488,7 +492,7 @@ impl Outbox {
         true
     }
 
-    fn close(&mut self, endpoint: &String) {
+    pub(super) fn close(&mut self, endpoint: &String) {
         if let Some(peer) = self.peers.remove(endpoint) {
             self.queued_bytes -= peer.queued_bytes;
             self.backlogged -= usize::from(!peer.queue.is_empty());

@@ -18,8 +18,15 @@ use super::{DropCounts, Outbox, OutboxLimits, TransportError, Wake};
 /// An endpoint that has had no message for this time gets a new connection. Its machine may have restarted without
 /// closing the old one, which would lose the next message.
 const CONNECTION_IDLE_MAX: Duration = Duration::from_secs(30);
+/// How often the sockets of idle endpoints are closed. That of a client which has gone would try to connect indefinitely.
+const SWEEP_EACH: Duration = Duration::from_secs(5);
 /// The most endpoints whose last use is remembered. The outbox has sockets for far fewer.
 const ENDPOINTS_MAX: usize = 4_096;
+
+struct LastPush {
+    at: Duration,
+    patience: Duration,
+}
 
 /// Ports for clients, sockets that push to clients, and a link. One thread owns them all, and never blocks on one.
 ///
@@ -30,7 +37,8 @@ pub struct ServiceSockets {
     ports: Vec<ServicePort>,
     link: Link,
     outbox: Outbox,
-    pushed_at: HashMap<String, Duration>,
+    last_pushes: HashMap<String, LastPush>,
+    sweep_at: Duration,
     now: Duration,
     // Must be dropped after the sockets that it monitors.
     limiter: ConnectionLimiter,
@@ -53,7 +61,8 @@ impl ServiceSockets {
             context,
             ports: Vec::new(),
             link,
-            pushed_at: HashMap::new(),
+            last_pushes: HashMap::new(),
+            sweep_at: Duration::ZERO,
             now: Duration::ZERO,
             limiter: ConnectionLimiter::new(wake.clone(), budget)?,
             wake,
@@ -111,12 +120,29 @@ impl ServiceSockets {
         self.outbox.tick(now);
         self.link.tick(now);
         self.ports.iter_mut().for_each(|port| port.tick(now));
+        if now >= self.sweep_at {
+            self.sweep_at = now + SWEEP_EACH;
+            self.close_idle_sockets();
+        }
+    }
+
+    fn close_idle_sockets(&mut self) {
+        self.last_pushes.retain(|endpoint, last| {
+            // libzmq may still hold the last message, so its patience counts even if the outbox has none.
+            let is_recent = self.now < last.at + last.patience.max(CONNECTION_IDLE_MAX);
+            let is_needed = is_recent || self.outbox.has_waiting(endpoint);
+            if !is_needed {
+                self.outbox.close(endpoint);
+            }
+            is_needed
+        });
     }
 
     /// When [`Self::tick`] should be called next, if nothing else happens.
     pub fn next_tick(&self) -> Duration {
         let ports = self.ports.iter().filter_map(ServicePort::next_tick);
-        ports.chain(self.outbox.next_tick()).fold(self.link.next_tick(), Duration::min)
+        let sweep = (!self.last_pushes.is_empty()).then_some(self.sweep_at);
+        ports.chain(self.outbox.next_tick()).chain(sweep).fold(self.link.next_tick(), Duration::min)
     }
 
     /// Whether [`Self::receive`] may find a message at this port. Needs no system call.
@@ -138,7 +164,7 @@ impl ServiceSockets {
 
     /// Sends a message to a PULL socket, as [`Outbox::send`] does. It is dropped if that socket takes nothing for `patience`.
     pub fn push(&mut self, endpoint: &str, body: Vec<u8>, patience: Duration) {
-        if self.note_push(endpoint) >= CONNECTION_IDLE_MAX {
+        if self.note_push(endpoint, patience) >= CONNECTION_IDLE_MAX {
             self.outbox.reset(endpoint);
         }
         self.outbox.send(endpoint, body);
@@ -146,14 +172,15 @@ impl ServiceSockets {
     }
 
     /// Returns the time since the last push to this endpoint, or zero if none is remembered.
-    fn note_push(&mut self, endpoint: &str) -> Duration {
-        if let Some(pushed_at) = self.pushed_at.get_mut(endpoint) {
-            return self.now.saturating_sub(std::mem::replace(pushed_at, self.now));
+    fn note_push(&mut self, endpoint: &str, patience: Duration) -> Duration {
+        let push = LastPush { at: self.now, patience };
+        if let Some(last) = self.last_pushes.get_mut(endpoint) {
+            return self.now.saturating_sub(std::mem::replace(last, push).at);
         }
-        if self.pushed_at.len() >= ENDPOINTS_MAX {
-            self.pushed_at.clear();
+        if self.last_pushes.len() >= ENDPOINTS_MAX {
+            self.last_pushes.clear();
         }
-        self.pushed_at.insert(endpoint.to_owned(), self.now);
+        self.last_pushes.insert(endpoint.to_owned(), push);
         Duration::ZERO
     }
 
@@ -298,5 +325,8 @@ mod tests {
             assert_eq!(puller.recv_bytes(0).unwrap(), b"response");
         }
         assert_eq!(sockets.drops(), DropCounts::default());
+        assert_eq!(sockets.outbox.peer_count(), 1);
+        sockets.tick(2 * CONNECTION_IDLE_MAX);
+        assert_eq!(sockets.outbox.peer_count(), 0);
     }
 }

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use super::kv::KeyValue;
 use super::objects::{read_max, string_set, write_max};
 use super::{AnnaOptions, AnnaStore, isolation, names};
+use aft_anna::FORMAT_OF_SCHEDULER;
 use aft_core::refuse_newer;
 use aft_storage::StorageError;
 
@@ -42,6 +43,9 @@ pub(super) async fn has_claims(kv: &dyn KeyValue) -> Result<bool, StorageError> 
 
 async fn read_format(kv: &dyn KeyValue) -> Result<u64, StorageError> {
     let found = read_max(kv, names::FORMAT).await?;
+    if found == FORMAT_OF_SCHEDULER {
+        return Err(StorageError::Unsuitable(IS_SCHEDULER.into()));
+    }
     refuse_newer(found, WITH_CLAIMS, || "Anna".to_owned())?;
     Ok(found)
 }
@@ -49,6 +53,8 @@ async fn read_format(kv: &dyn KeyValue) -> Result<u64, StorageError> {
 /// Why a process that claims no keys must not write.
 pub(super) const NEEDS_CLAIMS: &str = "this store in Anna has isolation levels, which this process would ignore; start it \
                                        with --anna-isolation, and not with --anna-isolation=false";
+const IS_SCHEDULER: &str = "the address of Anna's routing tier belongs to a scheduler of aft, which only answers Anna's \
+    protocol for Cloudburst's clients. Nothing was changed. Pass the address of Anna itself";
 const NEEDS_CHOICE: &str = "this store in Anna has no isolation levels, so concurrent updates of one key can be lost. \
     Nothing was changed. To add the levels permanently, stop all sidecars and start them with --anna-isolation. To keep \
     the store as it is, with read-atomic transactions only, pass --anna-isolation=false";

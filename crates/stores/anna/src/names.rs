@@ -24,7 +24,7 @@ pub const RESERVED: &str = "aft~";
 pub(super) const NODES: &str = "aft~nodes";
 
 /// The number of the store's format (the object's timestamp).
-pub(super) const FORMAT: &str = "aft~format";
+pub(super) const FORMAT: &str = aft_anna::FORMAT_KEY;
 /// The greatest number of replicas that a sidecar with a quorum has seen.
 pub(super) const REPLICAS: &str = "aft~replicas";
 

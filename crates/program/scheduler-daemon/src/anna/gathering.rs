@@ -1,5 +1,6 @@
 //! Splits a get or a put into one request for each tuple, and gathers the replies in one response.
 
+use aft_anna::FORMAT_KEY;
 use aft_core::key::KEY_BYTES_MAX;
 use aft_door::fields::{FLAT, Nested};
 use aft_scheduler::{Reply, Request};
@@ -99,6 +100,10 @@ impl Gathering {
         let fields_max = FIELDS_MAX / request.tuples.len().max(1);
         let mut requests = Vec::with_capacity(request.tuples.len());
         for (index, tuple) in request.tuples.iter().enumerate() {
+            if is_get && tuple.key == FORMAT_KEY {
+                tuples::answer_format(&mut self.response.tuples[index]);
+                continue;
+            }
             let translated = if tuple.key.is_empty() {
                 Err(BadMessage::EmptyKey)
             } else if is_get {

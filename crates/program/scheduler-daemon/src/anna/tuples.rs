@@ -1,5 +1,6 @@
 //! Translates between one tuple of Anna's protocol and the scheduler's request and reply.
 
+use aft_anna::FORMAT_OF_SCHEDULER;
 use aft_api::v1::{Entry, Merge};
 use aft_door::fields::FLAT;
 use aft_scheduler::{Reply, Request};
@@ -37,6 +38,12 @@ pub(super) fn answer(tuple: &mut KeyTuple, reply: Reply) {
             tuple.set_error(AnnaError::Invalid);
         }
     }
+}
+
+/// Tells a sidecar or a backup that this is not Anna.
+pub(super) fn answer_format(tuple: &mut KeyTuple) {
+    let value = Some("scheduler".into());
+    answer_get(tuple, Entry { value, timestamp_ns: FORMAT_OF_SCHEDULER, ..Entry::default() });
 }
 
 fn answer_get(tuple: &mut KeyTuple, entry: Entry) {
