@@ -1,4 +1,4 @@
-"""The commands `calls` and `cancel`, the scheduler's HTTP server, and a client's time-out."""
+"""The commands `calls` and `cancel`, the scheduler's HTTP server and traces, and a client's time-out."""
 
 import contextlib
 import json
@@ -13,6 +13,7 @@ import zmq
 
 from cloudburst_cluster import (
     PATIENCE_S,
+    Cloudburst,
     Installation,
     Reference,
     checkout,
@@ -23,6 +24,7 @@ from cloudburst_cluster import (
     running,
     runs,
 )
+from collector import Collector
 from daemon import until
 from ports import free_port
 
@@ -78,16 +80,29 @@ def test_a_failed_call_has_its_class_and_traceback_under_each_of_its_names(cloud
     told = story(cloudburst, key)
     assert (told["name"], told["state"], told["error"]["class"]) == (dag.name, "failed", "KeyError")
     assert re.fullmatch(
-        r"Traceback .*\n  File .*functions.py.* in obey\n.*KeyError: 'amount'",
+        r"Traceback .*\n  File .*functions.py.* in obey\n.*KeyError: 'amount'\n",
         told["error"]["traceback"],
         re.DOTALL,
     )
-    assert set(told["attempts"][0]["executors"]) == {dag.name + "a", dag.name + "b"}
+    assert set(told["attempts"][0]["executors"]) == {dag.name + "a"}
     assert "secret" not in json.dumps(told)
-    for name in (told["id"], prefix + "id"):
+    for name in (prefix + "out", prefix + "id"):
         assert "KeyError: 'amount'" in cloudburst.operate("calls", name).stdout
     assert f"{dag.name}a: 'amount' (KeyError)" in cloudburst.operate("calls").stdout
-    assert "has already failed" in cloudburst.operate("cancel", key).stdout
+    assert "has already failed" in cloudburst.operate("cancel", key).stderr
+
+
+def test_a_story_has_the_time_of_each_function(cloudburst):
+    dag = cloudburst.dag("ab")
+    key = cloudburst.submit(dag.call({"b": [["compute", 0.2]]}))
+    told = story(cloudburst, key)
+    first, second = told["attempts"][0]["runs"]
+    assert [first["function"], second["function"]] == [dag.name + "a", dag.name + "b"]
+    assert 0.2 <= second["seconds"] <= told["seconds"]
+    assert abs(told["arrived"] - time.time()) < PATIENCE_S
+    row = rf"1 +{dag.name}b +{second['executor']} +\d+ m?s\n"
+    assert re.search(row, cloudburst.operate("calls", key).stdout)
+    assert json.loads(fetch(cloudburst, f"/calls?call={key}")[1])["calls"] == [told]
 
 
 def test_a_story_names_the_conflict_of_each_attempt(cloudburst, prefix, tmp_path):
@@ -101,7 +116,7 @@ def test_a_story_names_the_conflict_of_each_attempt(cloudburst, prefix, tmp_path
     assert (told["state"], cloudburst.result(prefix)) == ("succeeded", 6)
     assert [attempt["conflict"] for attempt in told["attempts"]] == [prefix, None]
     refused = cloudburst.operate("cancel", key)
-    assert (refused.returncode, "has committed" in refused.stdout) == (1, True)
+    assert (refused.returncode, "has committed" in refused.stderr) == (1, True)
     labels = f'{{dag="{dag.name}",kind="dag"'
     _, metrics = fetch(cloudburst, "/metrics")
     assert f'aft_cloudburst_calls_total{labels},outcome="succeeded"}} 1\n' in metrics
@@ -116,7 +131,7 @@ def test_a_running_call_and_its_duplicate_are_seen_and_cancelled(
     call = dag.call({"a": [["put", prefix, 1], *closed_gate]}, client_id=prefix)
     first, duplicate = cloudburst.submit(call), cloudburst.submit(call)
     story(cloudburst, first, doing(f"{dag.name}a has been running for"))
-    story(cloudburst, duplicate, doing(f"waits for the call {first}"))
+    story(cloudburst, duplicate, doing("waits for an older call"))
     overview = cloudburst.calls()
     [row] = (row for row in overview["dags"] if row["name"] == dag.name)
     assert (row["running"], row["waiting"]) == (1, 1)
@@ -138,7 +153,7 @@ def test_a_call_that_waits_for_a_reference_is_cancelled_with_a_direct_response(c
     call = dag.call({"a": [["put", prefix + "written", 1]]}, client_id=prefix)
     call.function_args[dag.name + "a"].values.append(dump(Reference(prefix + "missing")))
     cloudburst.submit_directly(call)
-    story(cloudburst, prefix, doing(f"reference '{prefix}missing'"))
+    story(cloudburst, prefix, doing(f'reference "{prefix}missing"'))
     assert "is cancelled" in cloudburst.operate("cancel", prefix).stdout
     assert error_of(cloudburst.response()) == "ERROR: the call was cancelled"
 
@@ -178,6 +193,39 @@ def test_web_pages_cannot_read_the_calls(cloudburst, headers, of_page, of_metric
     assert statuses == [of_page, of_page, of_metrics]
 
 
+def test_the_probes_follow_the_command_finish(cloudburst):
+    assert [fetch(cloudburst, path)[0] for path in ("/livez", "/readyz", "/other")] == [200, 200, 404]
+    dag = cloudburst.dag("a")
+    began = time.monotonic()
+    assert cloudburst.operate("finish").returncode == 0
+    status, readiness = fetch(cloudburst, "/readyz")
+    assert (status == 503 and "finish" in readiness) or time.monotonic() - began > 5
+    cloudburst.run(dag.call({}))
+    assert time.monotonic() - began > 5
+    assert fetch(cloudburst, "/readyz")[0] == 200
+
+
+def test_a_full_scheduler_takes_commands_and_traces_its_calls(tmp_path, closed_gate):
+    with contextlib.closing(Collector()) as collector:
+        variables = {"AFT_OTLP_ENDPOINT": collector.url}
+        with contextlib.ExitStack() as cleanup:
+            cloudburst = Cloudburst(Installation(), cleanup)
+            cloudburst.environment.update(variables)
+            cloudburst.start(of_scheduler=["--backlog-calls", "1"], executors=1)
+            dag = cloudburst.dag("a")
+            stuck = cloudburst.submit(dag.call({"a": closed_gate}))
+            until(lambda: "new callers wait" in cloudburst.logs("scheduler"), PATIENCE_S)
+            assert cloudburst.operate("cancel", stuck).returncode == 0
+            (tmp_path / "open").touch()
+            succeeded = cloudburst.submit(dag.call({"a": [["return", "private"]]}))
+            calls = {span.attributes["aft.call"]: span for span in collector.named("aft.call", 2)}
+    outcomes = {key: span.attributes["aft.outcome"] for key, span in calls.items()}
+    assert outcomes == {stuck: "cancelled", succeeded: "succeeded"}
+    below = [span for span in collector.spans if span.parent == calls[succeeded].id]
+    assert [span.attributes["aft.function"] for span in below] == [dag.name + "a"]
+    assert b"private" not in b"".join(collector.bodies)
+
+
 def test_a_future_times_out_and_a_refusal_is_logged_in_words(cloudburst, tmp_path):
     dag = cloudburst.dag("a")
     program = """
@@ -194,7 +242,7 @@ def test_a_future_times_out_and_a_refusal_is_logged_in_words(cloudburst, tmp_pat
     steps = [*gate(tmp_path), ["return", 7]]
     ended = cloudburst.python(program % steps, dag.name, str(tmp_path / "open"))
     assert ended.stdout == "late\nlate\n7 7 7\n"
-    assert "refused the call of the DAG 'unknown': it knows no DAG of this name" in ended.stderr
+    assert 'the DAG "unknown" is not registered' in ended.stderr
     assert ended.stderr.endswith("RuntimeError: 4\n")
 
 

@@ -1,11 +1,11 @@
-"""With `--serve-anna`, a scheduler answers Anna's protocol from Redis or PostgreSQL."""
+"""A scheduler answers Anna's protocol on each store."""
 
 from __future__ import annotations
 
 import contextlib
-import json
 import os
-import signal
+import resource
+import socket
 import subprocess
 import time
 from pathlib import Path
@@ -15,27 +15,31 @@ import zmq
 from aft._wire import anna_pb2 as anna
 
 import cloudburst_stores
-from anna import Reader, storage
+from anna import Reader
 from cloudburst_cluster import (
     PATIENCE_S,
     Cloudburst,
     Installation,
     Reference,
-    checkout,
     dump,
     gate,
     load,
+    messages,
     running,
     runs,
 )
-from daemon import until
+from daemon import BINARY, until
+from ports import free_port
 from wire import lww
 
 pytestmark = cloudburst_stores.in_one_run
 ROUNDS = 100
+#: The error of a request that the scheduler refuses. Anna itself does not have it.
+INVALID = 17
+ALONE_IP = "127.0.0.9"
 
 
-@pytest.fixture(scope="module", params=cloudburst_stores.OTHERS)
+@pytest.fixture(scope="module", params=[cloudburst_stores.ANNA, *cloudburst_stores.OTHERS])
 def cloudburst(request):
     with running(Installation(), store=request.param, schedulers=2) as started:
         yield started
@@ -68,14 +72,18 @@ def error_of_put(client, key, kind, payload):
     return client.ask(anna.KeyRequest(type=anna.PUT, tuples=[written])).error
 
 
+def restart_sidecars(cloudburst):
+    for node in cloudburst.nodes:
+        node.restart()
+
+
 def test_each_call_sees_the_put_before_it_and_each_get_the_call_before_it(cloudburst, prefix):
     dag = cloudburst.dag("a")
     for number in range(ROUNDS):
         # The timestamps fall, and lie far below those of the commits in between.
         cloudburst.store.put_lww(prefix, ROUNDS - number, encoded(number))
         call = dag.call({"a": [["get", prefix], ["put", prefix, -number]]})
-        call.response_address = cloudburst.response_address
-        cloudburst.submit(call, scheduler=number % 2)
+        cloudburst.submit_directly(call, scheduler=number % 2)
         assert cloudburst.response()["read"] == {prefix: number}
         assert load(cloudburst.store.lww(prefix).value) == -number
 
@@ -127,10 +135,10 @@ def test_an_ordered_set_keeps_its_kind(cloudburst, prefix):
     assert (found.lattice_type, found.payload) == (anna.ORDERED_SET, members(b"a", b"b"))
 
 
-def test_the_timestamp_0_replaces_no_value(cloudburst, prefix):
+def test_the_timestamp_0_replaces_a_value(cloudburst, prefix):
     for value in (b"first", b"second"):
         cloudburst.store.put_lww(prefix, 0, value)
-    assert cloudburst.store.lww(prefix).value == b"first"
+    assert cloudburst.store.lww(prefix).value == b"second"
 
 
 def test_the_puts_of_one_client_land_in_their_order(cloudburst, prefix):
@@ -142,23 +150,27 @@ def test_the_puts_of_one_client_land_in_their_order(cloudburst, prefix):
 
 
 @pytest.mark.parametrize(
-    ("key", "kind", "payload", "says"),
+    ("key", "kind", "payload", "error", "says"),
     [
-        ("_aft.own", anna.LWW, lww(b"x", 1), "reserved"),
-        ("causal", anna.MULTI_CAUSAL, b"", "only values and sets"),
-        ("garbled", anna.LWW, b"\xff", "garbled"),
-        ("garbled set", anna.SET, b"\xff", "garbled set"),
+        ("_aft.own", anna.LWW, lww(b"x", 1), INVALID, "reserved"),
+        ("causal", anna.MULTI_CAUSAL, b"", anna.LATTICE, "values and sets can be stored"),
+        ("garbled", anna.LWW, b"\xff", INVALID, "garbled"),
+        ("garbled set", anna.SET, b"\xff", INVALID, "garbled set"),
     ],
 )
-def test_what_cannot_be_stored_gets_an_error_and_a_log_line(cloudburst, key, kind, payload, says):
-    assert error_of_put(cloudburst.store, key, kind, payload) == anna.LATTICE
-    assert says in cloudburst.logs("scheduler")
+def test_what_cannot_be_stored_gets_an_error_and_a_log_line(cloudburst, key, kind, payload, error, says):
+    def is_logged():
+        assert error_of_put(cloudburst.store, key, kind, payload) == error
+        return says in cloudburst.logs("scheduler")
+
+    # The log has only one line of a kind in a second.
+    until(is_logged, PATIENCE_S)
     assert cloudburst.store.get(key).error
 
 
 def test_a_set_cannot_hide_behind_a_value(cloudburst, prefix):
     cloudburst.store.put_lww(prefix, 1, b"value")
-    assert error_of_put(cloudburst.store, prefix, anna.SET, members(b"a")) == anna.LATTICE
+    assert error_of_put(cloudburst.store, prefix, anna.SET, members(b"a")) == INVALID
     assert cloudburst.store.lww(prefix).value == b"value"
 
 
@@ -172,52 +184,86 @@ def test_garbage_and_replies_to_files_are_ignored(cloudburst, prefix, tmp_path):
         client.send(client.thread_of(prefix), request.SerializeToString())
         client.put_lww(prefix, 1, b"served")
         assert not file.poll(0)
-    assert "does not begin with tcp://" in cloudburst.logs("scheduler")
+    until(lambda: "is not of the form tcp://" in cloudburst.logs("scheduler"), PATIENCE_S)
 
 
-def test_the_report_of_a_cache_lists_the_references_of_its_node(cloudburst, prefix):
-    cloudburst.store.put_object(prefix, encoded("model"))
-    ip = cloudburst.result(cloudburst.single([], Reference(prefix)))["ip"]
-
-    def reported(ip):
-        return anna.SetValue.FromString(
-            cloudburst.store.lww(f"ANNA_METADATA|cache_ip|{ip}").value
-        ).values
-
-    until(lambda: prefix.encode() in reported(ip), PATIENCE_S)
-    [other] = (node.name for node in cloudburst.nodes if node.name != ip)
-    assert prefix.encode() not in reported(other)
+def test_an_empty_key_and_a_huge_value_get_an_error(own_cloudburst, prefix):
+    assert own_cloudburst.store.get("").error == INVALID
+    with Reader(own_cloudburst.ip) as client:
+        send_put(client, prefix, lww(bytes(260 << 20), 1))
+        response = anna.KeyResponse.FromString(client.receive(time.monotonic() + PATIENCE_S))
+    assert response.tuples[0].error == INVALID
+    until(lambda: prefix in own_cloudburst.logs("scheduler"), PATIENCE_S)
 
 
-@pytest.mark.own_network
-def test_locality_places_calls_where_their_references_have_been_read(prefix):
-    with running(checkout(), store="redis") as cloudburst:
-        cloudburst.store.put_object(prefix, encoded("model"))
-        name = cloudburst.function()
+def test_a_repeated_ticket_does_not_put_again(cloudburst, prefix):
+    put = {"key": prefix, "value": encoded("first")}
+    request = messages().Registration(command={"ticket": os.urandom(16), "put": put})
+    cloudburst.ask(5001, request)
+    assert cloudburst.result(prefix) == "first"
+    cloudburst.put_object(prefix, "second")
+    cloudburst.ask(5001, request)
+    assert cloudburst.result(prefix) == "second"
 
-        def place():
-            return cloudburst.result(cloudburst.single([], Reference(prefix), name=name))["ip"]
 
-        first = place()
-        report = f"ANNA_METADATA|cache_ip|{first}"
-        until(lambda: prefix.encode() in cloudburst.store.lww(report).value, PATIENCE_S)
-        # The policy reads the reports every five seconds.
-        time.sleep(12)
-        assert place() == first
+def test_the_client_of_the_last_release_is_told_to_upgrade(cloudburst):
+    response = cloudburst.ask(5001, messages().Function(name="_aft.deploy"))
+    assert (response.success, "install aft_cloudburst" in response.response_id) == (False, True)
+
+
+def test_a_client_may_have_a_host_name(cloudburst, prefix):
+    with Reader(cloudburst.ip) as client:
+        # Unlike `localhost`, this spelling goes to the resolver, which finds it in /etc/hosts.
+        client.address = f"tcp://LocalHost:{client.inbox.bind_to_random_port('tcp://127.0.0.1')}"
+        client.put_lww(prefix, 1, b"value")
+        assert client.lww(prefix).value == b"value"
+        call = cloudburst.dag("a").call({"a": [["return", 7]]}, response_address=client.address)
+        cloudburst.submit(call)
+        assert load(client.receive(time.monotonic() + PATIENCE_S)) == 7
+
+
+def test_a_direct_response_waits_for_its_client(own_cloudburst):
+    address = f"tcp://127.0.0.1:{free_port()}"
+    own_cloudburst.submit(own_cloudburst.dag("a").call({"a": [["return", 7]]}, response_address=address))
+    # Other responses are dropped after five seconds.
+    time.sleep(6)
+    with own_cloudburst.store.context.socket(zmq.PULL) as responses:
+        responses.bind(address)
+        assert responses.poll(PATIENCE_S * 1000)
+        assert load(responses.recv()) == 7
+
+
+def test_locality_places_calls_where_their_references_have_been_read(cloudburst, prefix):
+    cloudburst.put_object(prefix, "model")
+    name = cloudburst.function()
+    results = [cloudburst.result(cloudburst.single([], Reference(prefix), name=name)) for _ in range(10)]
+    places = [result["ip"] for result in results]
+    # On a busy machine, an executor can count as slow for a moment.
+    assert sum(map(str.__ne__, places, places[1:])) <= 2
+
+
+def test_a_backup_does_not_take_the_scheduler_for_anna(tmp_path):
+    with running(Installation(), executors=1) as cloudburst:
+        cloudburst.put_object("lamps", 12)
+        store = ["--storage", "anna", "--anna-routing", cloudburst.ip, "--ip", "127.0.0.1"]
+        command = [BINARY, "backup", "--known-keys-only", *store, tmp_path / "backup"]
+        ended = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+    assert ended.returncode != 0
+    assert "belongs to a scheduler" in ended.stderr
 
 
 @pytest.mark.parametrize("victim", ["store", "sidecar"])
 def test_requests_wait_while_the_store_or_the_sidecar_is_dead(own_cloudburst, prefix, victim):
     cloudburst = own_cloudburst
     cloudburst.store.put_lww(prefix, 1, b"before")
-    redis, node = cloudburst.other_store.server, cloudburst.front_node
+    redis = cloudburst.other_store.server
     with Reader(cloudburst.ip) as writer:
         writer.thread_of(prefix)
-        redis.kill() if victim == "store" else node.daemon.kill()
+        for process in [redis] if victim == "store" else [node.daemon for node in cloudburst.nodes]:
+            process.kill()
         send_put(writer, prefix + "new", lww(b"during", 1))
-        until(lambda: "wait for the store" in cloudburst.logs("scheduler"), PATIENCE_S)
-        assert not writer.inbox.poll(0)
-        redis.start() if victim == "store" else node.restart()
+        assert not writer.inbox.poll(1000)
+        redis.start() if victim == "store" else restart_sidecars(cloudburst)
         response = anna.KeyResponse.FromString(writer.receive(time.monotonic() + PATIENCE_S))
     assert response.tuples[0].error == anna.NO_ERROR
     assert [cloudburst.store.lww(key).value for key in (prefix, prefix + "new")] == [
@@ -230,13 +276,14 @@ def test_a_restarted_client_gets_no_response_to_its_predecessor(own_cloudburst, 
     cloudburst = own_cloudburst
     with Reader(cloudburst.ip) as client:
         client.thread_of(prefix)
-        cloudburst.front_node.daemon.kill()
+        for node in cloudburst.nodes:
+            node.daemon.kill()
         for key, name in (("old", "127.0.0.1:3"), ("new", "127.0.0.1:1")):
             send_put(client, prefix + key, lww(b"", 1), name=name)
-        until(lambda: "wait for the store" in cloudburst.logs("scheduler"), PATIENCE_S)
-        cloudburst.front_node.restart()
-        # The puts of one address run in order.
+        restart_sidecars(cloudburst)
         response = anna.KeyResponse.FromString(client.receive(time.monotonic() + PATIENCE_S))
+        cloudburst.stored(prefix + "old")
+        assert not client.inbox.poll(200)
     assert response.tuples[0].key == prefix + "new"
 
 
@@ -248,31 +295,17 @@ def test_put_object_with_the_adapter_needs_no_executor_and_names_a_refusal(own_c
         connection.put_object("_aft.k", 1)
     """)
     assert ended.stdout == "{'k': True} 1\n"
-    assert "RuntimeError: cannot write '_aft.k': the key is reserved" in ended.stderr
-
-
-def front_of(scheduler):
-    [child] = Path(f"/proc/{scheduler.pid}/task/{scheduler.pid}/children").read_text().split()
-    return int(child)
-
-
-def test_the_scheduler_exits_with_its_front(own_cloudburst):
-    scheduler = own_cloudburst.scheduler()
-    os.kill(front_of(scheduler), signal.SIGKILL)
-    assert scheduler.wait(PATIENCE_S) == 3
-    assert "serves Anna's protocol has died" in own_cloudburst.logs("scheduler")
+    assert "cannot write '_aft.k': the keys that begin with _aft" in ended.stderr
 
 
 def test_an_idle_client_does_not_notice_a_restart(own_cloudburst, prefix):
     own_cloudburst.store.put_lww(prefix, 1, b"kept")
-    first = Path(f"/proc/{front_of(own_cloudburst.scheduler())}/cwd")
-    with own_cloudburst.without_executor(own_cloudburst.scheduler().pid):
-        until(lambda: not first.exists(), PATIENCE_S)
+    own_cloudburst.restart_scheduler()
     assert own_cloudburst.stored(prefix).value == b"kept"
 
 
 def test_sockets_to_clients_that_have_gone_do_not_pile_up(own_cloudburst, prefix):
-    files = Path(f"/proc/{front_of(own_cloudburst.scheduler())}/fd")
+    files = Path(f"/proc/{own_cloudburst.scheduler().pid}/fd")
     before = len(list(files.iterdir()))
     for _ in range(30):
         with Reader(own_cloudburst.ip) as client:
@@ -280,38 +313,76 @@ def test_sockets_to_clients_that_have_gone_do_not_pile_up(own_cloudburst, prefix
     until(lambda: len(list(files.iterdir())) <= before + 10, PATIENCE_S)
 
 
-def refusal(place, *options):
-    installation, ip = Installation(), "127.0.0.9"
-    conf = {"ip": ip, "mgmt_ip": None, "scheduler": {"routing_address": ip, "policy": "locality"}}
-    (place / "conf.yml").write_text(json.dumps(conf))
-    command = installation.command("scheduler", "conf.yml", "--serve-anna", "--bind", ip, *options)
-    ended = subprocess.run(
-        command,
-        cwd=place,
-        env=installation.environment(place),
-        capture_output=True,
-        text=True,
-        timeout=PATIENCE_S,
-        check=False,
-    )
-    assert ended.returncode == 1
-    return ended.stderr
+@contextlib.contextmanager
+def alone(place, *options):
+    """Run a scheduler without sidecars. Its first line is on its standard output when it is ready."""
+    key = place / "cluster.pem"
+    if not key.exists():
+        subprocess.run([BINARY, "keys", "new", key], check=True, capture_output=True)
+    command = [BINARY, "scheduler", "--ip", ALONE_IP, "--cluster-key", key, *options]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
 
 
-def test_the_option_is_refused_without_a_sidecar(place):
-    assert "it needs a sidecar" in refusal(place, "--ipc-dir", str(place), "--deadline", "0.2")
-
-
-def test_the_option_is_refused_on_anna(place, server, start, offset):
-    sidecar = start(*storage(server, "--port-offset", offset, "--anna-isolation"))
-    assert "on Anna, leave the option out" in refusal(place, "--ipc-dir", str(sidecar.ipc))
+def is_open(port, ip=ALONE_IP):
+    with socket.socket() as connection:
+        return connection.connect_ex((ip, port)) == 0
 
 
 @pytest.mark.own_network
-def test_the_option_names_the_ports_that_it_cannot_bind(place, daemon):
-    with zmq.Context() as context, context.socket(zmq.PULL) as taken:
-        taken.bind("tcp://127.0.0.9:6200")
-        assert "6450 to 6453 and 6200" in refusal(place, "--ipc-dir", str(daemon.ipc))
+@pytest.mark.parametrize(
+    ("options", "ports"),
+    [
+        ((), [5000, 5001, 5012, 5014, 6200, 6450]),
+        (("--anna-only",), [5012, 5014, 6200, 6450]),
+        (("--clients-use-anna", "--routing-address", "anna"), [5000, 5001, 5012, 5014]),
+    ],
+)
+def test_a_scheduler_listens_only_on_its_address_and_for_its_protocols(place, options, ports):
+    with alone(place, *options) as scheduler:
+        assert scheduler.stdout.readline().startswith("ready")
+        assert list(filter(is_open, [5000, 5001, 5012, 5014, 6200, 6450])) == ports
+        assert not any(is_open(port, "127.0.0.10") for port in ports)
+
+
+@pytest.mark.own_network
+def test_a_scheduler_at_the_address_of_anna_names_the_option_for_that(place):
+    with socket.create_server((ALONE_IP, 6200)), alone(place) as scheduler:
+        assert scheduler.wait(PATIENCE_S) == 1
+        assert "--clients-use-anna" in scheduler.stderr.read()
+    with alone(place, "--clients-use-anna") as scheduler:
+        assert scheduler.wait(PATIENCE_S)
+        assert "--routing-address" in scheduler.stderr.read()
+
+
+@pytest.mark.own_network
+def test_clients_are_sent_to_the_load_balancer_for_their_keys(place):
+    with alone(place, "--routing-address", "balancer") as scheduler, Reader(ALONE_IP) as client:
+        assert scheduler.stdout.readline().startswith("ready")
+        assert client.thread_of("key") == "tcp://balancer:6200"
+
+
+@pytest.mark.own_network
+def test_a_scheduler_keeps_the_connections_of_many_clients(place):
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    # Each of Cloudburst's clients has about a dozen. A sidecar's ports would get an eighth of the limit.
+    count = min(limits[1] // 2, 6000)
+    with contextlib.ExitStack() as cleanup:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (limits[1], limits[1]))
+        cleanup.callback(resource.setrlimit, resource.RLIMIT_NOFILE, limits)
+        scheduler = cleanup.enter_context(alone(place))
+        assert scheduler.stdout.readline().startswith("ready")
+        for number in range(count):
+            connection = socket.create_connection((ALONE_IP, 5000 + number % 7), PATIENCE_S)
+            # The greeting of ZeroMQ shows that the scheduler has accepted the connection.
+            assert cleanup.enter_context(connection).recv(1)
+        with Reader(ALONE_IP) as client:
+            assert client.thread_of("key")
+        scheduler.terminate()
+        assert "too many connections" not in scheduler.stderr.read()
 
 
 @pytest.mark.parametrize("kind", cloudburst_stores.OTHERS)
@@ -336,6 +407,5 @@ def test_all_that_was_answered_survives_the_death_of_every_process(kind, prefix)
         committed = {number for number, key in enumerate(futures) if cloudburst.store.lww(key)}
         assert set(map(load, cloudburst.store.elements(prefix + "set"))) == committed
         assert cloudburst.result(prefix) == len(committed)
-        until(lambda: cloudburst.register_again(dag), PATIENCE_S)
         cloudburst.run(dag.call({"a": [["count", prefix]]}))
         assert cloudburst.result(prefix) == len(committed) + 1
