@@ -34,6 +34,8 @@ enum Urgency {
     Begun,
     Direct,
     Future,
+    /// The call only looks whether a reference has a value by now. Many such looks must not keep its writer from running.
+    Look,
 }
 
 /// The executors on which a function can run. Each kind has a queue, so that no function waits behind one of another kind.
@@ -125,7 +127,10 @@ impl Scheduler {
         }
     }
 
-    fn queue(&mut self, ready: Ready) {
+    fn queue(&mut self, mut ready: Ready) {
+        if self.references.key_of(ready.call).is_some() {
+            ready.urgency = Urgency::Look;
+        }
         let Some(call) = self.calls.get(ready.call) else { return };
         let step = &call.dag.steps[ready.step];
         let place = self.config.places.iter().position(|place| *place.function == *step.function);
