@@ -99,17 +99,23 @@ class ForeignScheduler(CommandFailed):
 def run(connection: Any, command: Any) -> Any:
     """Run a command at the scheduler of a ``CloudburstConnection``, and return its ``CommandReply``.
 
-    This gives the command its ticket. Raises ``CommandFailed``, which names the command and the cause.
+    This gives the command its ticket. Raises ``RuntimeError``, which names the command and the cause.
     """
     if "_aft_channel" not in vars(connection):
         endpoint = connection.func_call_sock.getsockopt_string(_zmq().LAST_ENDPOINT)
         host = endpoint[len("tcp://") :].rpartition(":")[0]
         connection._aft_channel = _Channel(connection.func_call_sock.context, host, REGISTRATIONS_PORT)
-    return connection._aft_channel.run(command, timeout_s=None)
+    try:
+        return connection._aft_channel.run(command, timeout_s=None)
+    except ForeignScheduler:
+        raise
+    except CommandFailed as error:
+        # A user's traceback should name the class that the manual names.
+        raise RuntimeError(str(error)) from None
 
 
 def run_at(scheduler: str, command: Any, timeout_s: float) -> Any:
-    """Do the same at the address of a scheduler, and give up after a time."""
+    """Run a command at the address of a scheduler, within a time. Raises ``CommandFailed``."""
     channel = _Channel(_zmq().Context.instance(), scheduler, COMMANDS_PORT)
     with channel.socket:
         return channel.run(command, timeout_s)

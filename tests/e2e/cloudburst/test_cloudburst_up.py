@@ -242,7 +242,8 @@ def test_a_crashed_executor_comes_back_and_ends_with_its_parent(cluster):
 @pytest.mark.parametrize("bind", ["", "0.0.0.0"])
 def test_a_scheduler_listens_only_on_its_ip_unless_an_option_says_otherwise(bind):
     options = ["--bind", bind] if bind else []
-    with running(Installation(), *options, executors=1) as cloudburst:
+    # An Anna on this machine would have some of the scheduler's ports.
+    with running(Installation(), *options, executors=1, store="redis") as cloudburst:
         pid = cloudburst.scheduler().pid
         assert set(map(str, listening([pid])[pid])) == {bind or cloudburst.ip}
 
