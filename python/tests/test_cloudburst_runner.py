@@ -258,6 +258,9 @@ def test_the_future_of_a_failed_call_fails_the_task(scene, reference):
     scene.start(functions.first, reference("saved error"))
     scene.give(**{"saved error": stored(error)})
     assert scene.result == error
+    scene.start(functions.first, reference(FUTURE))
+    scene.give(**{FUTURE: stored(("ERROR: 404", b"not found"))})
+    assert scene.result == ("ERROR: 404", b"not found")
 
 
 def test_a_large_reference_is_sent_once_and_decoded_for_each_call(scene, reference):

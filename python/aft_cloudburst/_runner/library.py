@@ -57,11 +57,12 @@ class Library:
 
     def get(self, ref: Any, deserialize: bool = True) -> Any:
         """Give the value of a key, or a dict for a list of keys. A missing key has ``None``."""
+        if isinstance(ref, str):
+            found, classes = self._aft_use(_read, [ref])
+            return values.value_of(ref, found[ref], deserialize, classes)
         keys = _keys_of(ref)
         found, classes = self._aft_use(_read, keys)
-        if isinstance(ref, list):
-            return {key: values.value_of(key, found[key], deserialize, classes) for key in keys}
-        return values.value_of(ref, found[ref], deserialize, classes)
+        return {key: values.value_of(key, found[key], deserialize, classes) for key in keys}
 
     def put(self, ref: str, value: Any) -> Dict[str, bool]:
         """Write the value of one key, or add the members of a ``set``."""

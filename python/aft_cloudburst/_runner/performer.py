@@ -62,6 +62,7 @@ class Performer:
         results.fill(report.returned, result, task.is_last, classes)
 
     def _perform_batch(self, task: Any, function: Function, store: TaskStore, report: Any) -> None:
+        store.is_batch = True
         rows = [
             arguments_of(call.values, function.classes, _read_in_batch, True)
             for call in task.batch.calls

@@ -39,7 +39,8 @@ class TaskStore(Store):
         # The task itself would keep its arguments in memory for as long as the library is kept.
         self._task: int = task.number
         self._function: str = task.function
-        self._is_batch: bool = task.HasField("batch")
+        #: Set for a task that serves several calls.
+        self.is_batch = False
         #: The beginnings of the keys that are outside of the transaction.
         is_outside = self._function in options.outside_functions
         self._outside = ("",) if is_outside else tuple(options.outside_prefixes)
@@ -254,7 +255,7 @@ class TaskStore(Store):
     def _raise_if_over(self) -> None:
         if self._is_closed:
             raise Closed(_CLOSED)
-        if self._is_batch:
+        if self.is_batch:
             self._halt(_IN_BATCH)
         if self.stop is not None:
             raise self._error_of(self.stop)

@@ -30,6 +30,8 @@ _ATOMS = frozenset([type(None), bool, int, float])
 _ENCODINGS = ENCODING_DEFAULT, ENCODING_NUMPY, ENCODING_STRING
 #: The serialized values whose body is empty.
 _EMPTY_VALUE = re.compile(b"(\x0a\x00)?(\x10[\x00-\x02])?")
+#: A serialized value has at least this much beside its body: a tag and a length.
+_FRAME_BYTES_MIN = 2
 _FOREIGN = (
     "the value of {!r} is not in Cloudburst's format; write it with put_object, or with the codec "
     "aft.CLOUDBURST, or get its bytes with deserialize=False"
@@ -108,7 +110,7 @@ def _from_stored(key: str, stored: bytes, classes: Any) -> Any:
         value = Value.FromString(stored)
         body, encoding = value.body, value.encoding
         # Further fields may be the envelope of Cloudburst's branch aft-support.
-        if len(stored) > _size_of(body, encoding):
+        if len(stored) > len(body) + _FRAME_BYTES_MIN and len(stored) > _size_of(body, encoding):
             stored = KeyValuePair.FromString(stored).value or stored
             value = Value.FromString(stored)
             body, encoding = value.body, value.encoding
