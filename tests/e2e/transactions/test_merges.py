@@ -48,17 +48,12 @@ def test_concurrent_merges_lose_no_member(doors):
     assert members_in(response) == parts[0] + parts[1]
 
 
-@pytest.mark.parametrize(
-    ("step", "refusal"),
-    [
-        (merge(b"a", is_update=True), ("CONFLICT", "conflict")),
-        (merge(claims=[b"a"]), ("PRECONDITION_FAILED", "member_exists")),
-    ],
-)
-def test_only_one_of_two_checked_merges_commits(doors, step, refusal):
+@pytest.mark.parametrize("step", [merge(b"a"), merge(b"a", is_update=True), merge(claims=[b"a"])])
+def test_only_one_of_two_merges_commits_if_both_have_read_the_set(doors, step):
     first, second = (door.do(get("set", sets=True), begin={}).attempt for door in doors)
     doors[0].do(step, attempt=first, commit={})
-    assert doors[1].refusal(step, attempt=second, commit={}) == refusal
+    assert doors[1].refusal(step, attempt=second, commit={}) == ("CONFLICT", "conflict")
+    assert doors[1].refusal(merge(claims=[b"a"])) == ("PRECONDITION_FAILED", "member_exists")
     assert members(doors[1]) == [b"a"]
 
 

@@ -11,14 +11,15 @@ use crate::steps::Work;
 use crate::task::Task;
 use aft_api::ErrorCode;
 use aft_api::v1::Failure;
-use aft_core::Key;
-use aft_node::{ReadValue, ValueSource};
+use aft_core::{AttemptId, Key};
+use aft_node::{ReadValue, SeenValue, ValueSource};
 use aft_storage::{LatticeType, sets};
 
 /// The reason for which the node refuses a transaction's read of a plain set.
 const OTHER_LATTICE: &str = "other_lattice";
 
 /// A key of a get that may have a stored set.
+#[derive(Clone)]
 struct Candidate {
     /// The position among the keys of the get.
     place: usize,
@@ -46,9 +47,12 @@ async fn read_stored(work: &mut Work<'_>, keys: &[Key]) -> Result<Vec<ReadValue>
     if candidates.is_empty() || !has_sets(&task.shared.node) {
         return Ok(reads);
     }
-    let head_keys: Vec<_> = candidates.iter().map(|candidate| candidate.head.clone()).collect();
     // Without isolation levels, a head has only the members of one commit, which are about to reach Anna's set.
     let txn = work.txn.filter(|_| has_guards(&task.shared.node));
+    if let Some(txn) = txn {
+        repeat_without_heads(task, txn, keys, &mut reads, &mut candidates).await?;
+    }
+    let head_keys: Vec<_> = candidates.iter().map(|candidate| candidate.head.clone()).collect();
     let mut heads = match txn {
         Some(_) => heads_in(&candidates, &work.read(head_keys).await?)?,
         None => Head::newest(task, head_keys).await?,
@@ -62,6 +66,42 @@ async fn read_stored(work: &mut Work<'_>, keys: &[Key]) -> Result<Vec<ReadValue>
     look_up_missing(task, keys, &mut reads, &candidates, &heads).await?;
     show(task, keys, &mut reads, &candidates, &heads, &segments).await?;
     Ok(reads)
+}
+
+/// Shows Anna's sets whose heads the attempt has found missing, and removes them from the candidates. Another get of such a head
+/// would let it appear, which is right only while the set has no members.
+async fn repeat_without_heads(
+    task: &Task,
+    txn: &AttemptId,
+    keys: &[Key],
+    reads: &mut [ReadValue],
+    candidates: &mut Vec<Candidate>,
+) -> Result<(), Failure> {
+    let mut repeated = candidates.clone();
+    repeated.retain(|set| lattice_in(&reads[set.place]).is_some());
+    if repeated.is_empty() {
+        return Ok(());
+    }
+    let txn = txn.clone();
+    let asked = task.consult(move |_, node| {
+        repeated.retain(|set| node.has_touched(&txn, &set.head));
+        if !repeated.is_empty() {
+            let seen = node.reads_to_check(&txn).unwrap_or_default().keys;
+            repeated.retain(|set| seen.contains(&(set.head.clone(), SeenValue::Missing)));
+        }
+        repeated
+    });
+    let repeated = asked.await;
+    let heads: Vec<_> = repeated.iter().map(|set| Head::missing(set.head.clone())).collect();
+    let mut shown = reads.to_vec();
+    show(task, keys, &mut shown, &repeated, &heads, &Segments::default()).await?;
+    for Candidate { place, .. } in repeated {
+        if shown[place].value.is_some() {
+            reads[place] = shown[place].clone();
+            candidates.retain(|set| set.place != place);
+        }
+    }
+    Ok(())
 }
 
 fn candidates_in(keys: &[Key], reads: &[ReadValue]) -> Vec<Candidate> {

@@ -25,6 +25,10 @@ impl Head {
         Ok(Self { key, source: read.source.clone(), record: record_in(read)? })
     }
 
+    pub(super) fn missing(key: Key) -> Self {
+        Self { key, source: ValueSource::Nothing, record: None }
+    }
+
     /// Reads the newest heads, outside of any transaction.
     pub(super) async fn newest(task: &Task, keys: Vec<Key>) -> Result<Vec<Self>, Failure> {
         let reads = task.get(None, keys.clone()).await?;
