@@ -167,11 +167,13 @@ def test_a_wait_for_the_future_of_a_running_call_outlasts_the_deadline(impatient
     first = impatient.submit(dag.call({"a": [*gate(tmp_path), ["return", 7]]}))
     between = impatient.submit(dag.call({"a": [["return", 8]]}, {"a": [Reference(first)]}))
     last = impatient.submit(dag.call({}, {"a": [Reference(between)]}))
+    polling = impatient.submit(dag.call({"a": [["poll", first]]}))
     with at_gate(tmp_path):
         # Two waits in vain, one after the other, show that the deadline has passed twice.
         for _ in range(2):
             assert "has no value" in error_of(impatient.run(dag.call({}, {"a": [Reference(prefix)]})))
     assert impatient.result(last)["inputs"] == [8]
+    assert impatient.result(polling)["read"] == {first: 7}
 
 
 @pytest.mark.parametrize("is_dag", [False, True], ids=["function", "DAG"])

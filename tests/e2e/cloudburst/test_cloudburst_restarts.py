@@ -78,7 +78,7 @@ def test_a_first_start_that_fails_is_not_repeated(cloudburst):
         timeout=PATIENCE_S,
         check=False,
     )
-    assert (second.returncode, "thread_id" in second.stderr) == (1, True)
+    assert (second.returncode, "Address already in use" in second.stderr) == (1, True)
 
 
 def test_a_pool_does_not_hide_the_death_of_an_executor_that_a_script_starts(notes):

@@ -95,7 +95,7 @@ class Machines(contextlib.ExitStack):
                 raise RuntimeError(f"{name} has exited with status {process.returncode}:\n{printed}")
 
     def processor_s(self) -> dict[str, float]:
-        """The processor time of each process so far, with that of its process group."""
+        """The processor time of each process so far, with that of its descendants."""
         return {name: _processor_s(process.pid) for name, process in self._processes.items()}
 
     def _namespace(self) -> int:
@@ -124,13 +124,15 @@ def _ip(enter: tuple[str, ...], *commands: str) -> None:
     subprocess.run([*enter, "ip", "-batch", "-"], input="\n".join(commands), text=True, check=True)
 
 
-def _processor_s(leader: int) -> float:
-    """Add up a process group. An executor's workers belong to it."""
+def _processor_s(pid: int) -> float:
+    """Add up a process and its descendants, such as an executor's workers."""
     total = 0.0
-    for process in Path("/proc").glob("[0-9]*"):
-        # A process or a thread may exit meanwhile.
-        with contextlib.suppress(OSError):
-            if os.getpgid(int(process.name)) == leader:
-                times = (path.read_text().split()[0] for path in process.glob("task/*/schedstat"))
-                total += sum(map(int, times)) / 1e9
+    # A process or a thread may exit meanwhile.
+    with contextlib.suppress(OSError):
+        for thread in Path(f"/proc/{pid}/task").iterdir():
+            with contextlib.suppress(OSError):
+                total += int((thread / "schedstat").read_text().split()[0]) / 1e9
+                total += sum(
+                    _processor_s(int(child)) for child in (thread / "children").read_text().split()
+                )
     return total

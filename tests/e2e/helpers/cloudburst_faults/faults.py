@@ -11,7 +11,7 @@ from contextlib import AbstractContextManager
 from typing import NamedTuple
 
 from cloudburst_faults.deployment import Deployment
-from cloudburst_faults.machines import Machine, Process
+from cloudburst_faults.machines import Machine, Process, newest_child
 
 #: A fault gives the name of what it has hit, or nothing if that process was not running.
 Injection = AbstractContextManager[str]
@@ -29,10 +29,10 @@ class Victims:
         self.durable_server = deployment.store.durable
 
     def executor(self) -> int | None:
-        return self.node.supervisor.newest_descendant(is_child=True)
+        return newest_child(self.node.supervisor.pid)
 
     def worker(self) -> int | None:
-        return self.node.supervisor.newest_descendant(is_child=False)
+        return newest_child(self.executor())
 
 
 def _signal(pid: int | None, number: signal.Signals) -> bool:

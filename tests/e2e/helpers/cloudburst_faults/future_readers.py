@@ -22,7 +22,8 @@ class AnyScheduler(Reader):
         self._fronts = [self.context.socket(zmq.PUSH) for _ in schedulers]
         for socket, scheduler in zip(self._fronts, schedulers, strict=True):
             # Without these, a connection to a machine that has rebooted could stay silent for long.
-            socket.heartbeat_ivl, socket.heartbeat_timeout, socket.connect_timeout = 1000, 3000, 1000
+            socket.tcp_maxrt = 3000
+            socket.connect_timeout = 1000
             socket.connect(f"tcp://{scheduler}:{_STORAGE_PORT}")
 
     def poll(self, key: str) -> None:

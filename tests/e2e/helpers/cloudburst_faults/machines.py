@@ -123,18 +123,17 @@ class Process:
         status = self._running and self._running.poll()
         assert status is None, f"{self.home.name} has exited with {status}: {self.output()[-2000:]}"
 
-    def newest_descendant(self, *, is_child: bool) -> int | None:
-        """The id of a child, or of another live process of the group."""
-        found = []
-        for path in Path("/proc").glob("[0-9]*/stat"):
-            with contextlib.suppress(OSError, ValueError):
-                pid = int(path.parent.name)
-                state, parent, group, *others = path.read_text().rpartition(")")[2].split()
-                is_descendant = int(group) == self.pid != pid and state != "Z"
-                if is_descendant and (int(parent) == self.pid) == is_child:
-                    started_at = int(others[16])
-                    found.append((started_at, pid))
-        return max(found)[1] if found else None
+
+def newest_child(parent: int | None) -> int | None:
+    """The id of the live child that a process has started last."""
+    found = []
+    for path in Path("/proc").glob("[0-9]*/stat"):
+        with contextlib.suppress(OSError, ValueError):
+            state, own_parent, *others = path.read_text().rpartition(")")[2].split()
+            if int(own_parent) == parent and state != "Z":
+                started_at = int(others[17])
+                found.append((started_at, int(path.parent.name)))
+    return max(found)[1] if found else None
 
 
 class Site:
