@@ -3,7 +3,6 @@
 import itertools
 import json
 import textwrap
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -173,13 +172,14 @@ def test_a_release_of_500_modules_deploys_in_a_few_seconds(tmp_path):
         import time
         sys.path.insert(0, sys.argv[2])
         import large
-        began = time.process_time()
+        began = time.process_time(), time.monotonic()
         aft_cloudburst.deploy(connection, "large", {"run": large.run})
-        print(time.process_time() - began)
+        print(time.process_time() - began[0], time.monotonic() - began[1])
     """
     with running(Installation(), executors=1) as cloudburst:
-        began = time.monotonic()
-        processor_s = float(succeed(cloudburst, program, tmp_path))
+        processor_s, elapsed_s = map(float, succeed(cloudburst, program, tmp_path).split())
+        print(f"{processor_s:.2f} s of the client's processor, {elapsed_s:.2f} s in all")  # noqa: T201
+        assert processor_s < 3
         # The wall clock has a wide margin, because the machine may be busy.
-        assert (processor_s < 3, time.monotonic() - began < 60) == (True, True)
+        assert elapsed_s < PATIENCE_S / 2
         assert cloudburst.run(messages().DagCall(name="large")) == 2
