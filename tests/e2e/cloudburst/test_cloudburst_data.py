@@ -109,7 +109,8 @@ def test_a_deletion_ends_a_set(cloudburst, prefix, first, second, in_two_functio
 
 
 @pytest.mark.parametrize("in_two_functions", [False, True])
-def test_a_call_cannot_begin_a_set_under_a_key_that_it_has_deleted(cloudburst, prefix, in_two_functions):
-    result = on_a_set(cloudburst, prefix, "delete", "add", in_two_functions)
-    assert "because this call has deleted that key" in error_of(result)
-    assert read(cloudburst, prefix) == [1]
+def test_a_call_can_begin_a_new_set_under_a_key_that_it_has_deleted(
+    cloudburst, prefix, in_two_functions
+):
+    result = on_a_set(cloudburst, prefix, "delete", "add get", in_two_functions)
+    assert result["read"][prefix] == read(cloudburst, prefix) == [2]

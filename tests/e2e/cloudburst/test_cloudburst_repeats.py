@@ -119,9 +119,8 @@ def test_a_duplicate_that_fails_leaves_the_result_of_its_id(prefix):
         assert cloudburst.result(prefix) == 30
 
 
-def test_a_continuation_without_a_dag_fails_only_its_call(prefix):
-    with running(Installation(), "--deadline", "1") as cloudburst:
-        dag = cloudburst.dag("a")
-        call = dag.call({"a": [["count", prefix]]}, continuation={"name": "misspelt"})
-        assert "'misspelt'" in error_of(cloudburst.run(call))
-        assert cloudburst.run(dag.call({"a": [["get", prefix]]}))["read"] == {prefix: 1}
+def test_a_continuation_without_a_dag_fails_only_its_call(cloudburst, prefix):
+    dag = cloudburst.dag("a")
+    call = dag.call({"a": [["count", prefix]]}, continuation={"name": "misspelt"})
+    assert "misspelt" in error_of(cloudburst.run(call))
+    assert cloudburst.run(dag.call({"a": [["get", prefix]]}))["read"] == {prefix: 1}
