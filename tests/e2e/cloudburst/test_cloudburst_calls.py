@@ -30,9 +30,9 @@ from ports import free_port
 
 
 @contextlib.contextmanager
-def started(installation):
+def started(installation, **more):
     admin = f"127.0.0.1:{free_port()}"
-    how = {"of_sidecars": ["--anna-isolation"], "of_scheduler": ["--admin", admin]}
+    how = {"of_sidecars": ["--anna-isolation"], "of_scheduler": ["--admin", admin], **more}
     with running(installation, "--deadline", str(PATIENCE_S), **how) as cloudburst:
         cloudburst.admin = admin
         yield cloudburst
@@ -262,8 +262,10 @@ def test_a_future_times_out_while_the_store_is_silent():
 
 def test_a_large_backlog_is_summed_up_while_calls_are_placed(tmp_path, closed_gate):
     count, at_once = 100_000, 500
-    with started(Installation()) as cloudburst:
-        stuck, other = cloudburst.dag("a"), cloudburst.dag("a")
+    with started(Installation(), can_place=True) as cloudburst:
+        # Without a place, these calls would occupy both executors.
+        stuck = cloudburst.dag("a", on={"a": 0})
+        other = cloudburst.dag("a")
         request = stuck.call({"a": closed_gate}).SerializeToString()
         with cloudburst.store.context.socket(zmq.DEALER) as socket:
             socket.connect(f"tcp://{cloudburst.ip}:5005")
