@@ -95,6 +95,7 @@ impl Run {
         Done {
             read: self.transaction.read.iter().copied().collect(),
             written: self.transaction.written.iter().copied().collect(),
+            added: self.transaction.added.iter().copied().collect(),
             has_side_effects: self.has_side_effects,
             took_us: u64::try_from(self.took.as_micros()).unwrap_or(u64::MAX),
             ending: Some(ending),

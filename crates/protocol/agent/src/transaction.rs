@@ -43,6 +43,7 @@ pub(crate) struct Transaction {
     pub(crate) id: String,
     pub(crate) read: BTreeSet<u64>,
     pub(crate) written: BTreeSet<u64>,
+    pub(crate) added: BTreeSet<u64>,
     /// The keys of the latest request.
     asked: Vec<AskedKey>,
     pub(crate) polling: Polling,
@@ -58,6 +59,7 @@ impl Transaction {
             id: String::new(),
             read: BTreeSet::new(),
             written: BTreeSet::new(),
+            added: BTreeSet::new(),
             asked: Vec::new(),
         }
     }
@@ -78,7 +80,7 @@ impl Transaction {
     /// The request that writes and then reads. Without writes and reads, it only begins or renews the attempt.
     pub(crate) fn access(&mut self, writes: Writes, reads: Reads) -> TransactRequest {
         self.written.extend(writes.changes.iter().map(|change| key_digest(&change.key)));
-        self.written.extend(writes.merges.iter().map(|merge| key_digest(&merge.key)));
+        self.added.extend(writes.merges.iter().map(|merge| key_digest(&merge.key)));
         let versions = reads.known_versions.iter().copied().chain(std::iter::repeat(0));
         let asked = reads.keys.iter().zip(versions);
         self.asked.clear();
@@ -102,7 +104,7 @@ impl Transaction {
         let mut is_hidden = false;
         for (key, entry) in self.asked.iter().zip(entries) {
             // No commit of another call changes what the function reads of its own write.
-            if !self.written.contains(&key.digest) {
+            if !self.written.contains(&key.digest) && !self.added.contains(&key.digest) {
                 is_hidden |= self.polling.note(*key, entry);
             }
         }
@@ -112,7 +114,7 @@ impl Transaction {
     /// The request that follows the function. `None` if the door has nothing to do.
     pub(crate) fn finish(&mut self, writes: Writes) -> Option<TransactRequest> {
         let is_used = self.has_attempt() || !writes.is_empty();
-        let has_written = !self.written.is_empty() || !writes.is_empty();
+        let has_written = !self.written.is_empty() || !self.added.is_empty() || !writes.is_empty();
         match self.run.handover() {
             Handover::SealIfUsed if !is_used => None,
             Handover::SealIfUsed | Handover::Seal => Some(TransactRequest {

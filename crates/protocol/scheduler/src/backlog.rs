@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use crate::answering::Answer;
 use crate::call::{CallNumber, CallState};
 use crate::dag::{Dag, Step};
-use crate::line::Keys;
+use crate::line::{Keys, Use};
 use crate::scheduler::Scheduler;
 
 /// The most calls that run or commit, for each executor. More would only widen the time in which they can conflict.
@@ -95,7 +95,7 @@ impl Scheduler {
             // Duplicates wait for each other as calls on a hot key do.
             if let Some(digest) = call.id_digest() {
                 let mut keys = Keys::default();
-                keys.add(&[], &[digest]);
+                keys.add(&[digest], Use::Writes);
                 self.line.join(number, &keys);
             }
             self.wait_for_turn(number);

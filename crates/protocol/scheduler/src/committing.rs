@@ -15,6 +15,7 @@ use prost::Message;
 use crate::answering::Answer;
 use crate::call::{Call, CallNumber, CallState, Caller, OrderedCommit};
 use crate::errands::{Errand, Purpose, change, publication_of, put_step};
+use crate::line::Use;
 use crate::names::result_key;
 use crate::orders::{OrderId, Work};
 use crate::scheduler::Scheduler;
@@ -39,7 +40,10 @@ impl Scheduler {
         if finished.held_id.is_empty() {
             return self.answer(number, Answer::Committed(result));
         }
-        attempt.keys.add(&[], output.as_slice());
+        let has_merged_output = attempt.has_merged_output || finished.has_merged_output;
+        attempt
+            .keys
+            .add(output.as_slice(), if has_merged_output { Use::Adds } else { Use::Writes });
         if !self.line.may_commit(number, &attempt.keys) {
             call.note_setback("an older call needs one of its keys", "");
             self.release(order);
@@ -48,7 +52,6 @@ impl Scheduler {
         }
         let keys = std::mem::take(&mut attempt.keys);
         self.line.begin_commit(&keys);
-        let has_merged_output = attempt.has_merged_output || finished.has_merged_output;
         let mut commit = commit_of(call, &result, has_merged_output);
         if self.config.publishes && keys.has_writes() {
             let future = if call.writes_future() { call.id.as_str() } else { "" };

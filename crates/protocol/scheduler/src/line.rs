@@ -6,18 +6,42 @@ use aft_core::Map;
 
 use crate::call::CallNumber;
 
-/// The digests of the keys that a call uses, each with whether the call writes it.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Keys(BTreeMap<u64, bool>);
+/// What a call does with a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Use {
+    Reads,
+    /// It only adds to the key's set.
+    Adds,
+    Writes,
+}
 
-impl Keys {
-    pub(crate) fn add(&mut self, read: &[u64], written: &[u64]) {
-        read.iter().for_each(|key| _ = self.0.entry(*key).or_default());
-        self.0.extend(written.iter().map(|key| (*key, true)));
+impl Use {
+    const ALL: [Self; 3] = [Self::Reads, Self::Adds, Self::Writes];
+
+    fn clashes_with(self, other: Self) -> bool {
+        self != other || self == Self::Writes
     }
 
+    /// A call that reads a set and adds to it clashes with all others, like one that writes.
+    fn and(self, other: Self) -> Self {
+        if self == other { self } else { Self::Writes }
+    }
+}
+
+/// The digests of the keys that a call uses.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Keys(BTreeMap<u64, Use>);
+
+impl Keys {
+    pub(crate) fn add(&mut self, keys: &[u64], how: Use) {
+        for key in keys {
+            self.0.entry(*key).and_modify(|known| *known = known.and(how)).or_insert(how);
+        }
+    }
+
+    /// The keys that a commit changes.
     pub(crate) fn written(&self) -> impl Iterator<Item = u64> {
-        self.0.iter().filter(|(_, is_written)| **is_written).map(|(key, _)| *key)
+        self.0.iter().filter(|(_, how)| **how != Use::Reads).map(|(key, _)| *key)
     }
 
     pub(crate) fn has_writes(&self) -> bool {
@@ -25,23 +49,28 @@ impl Keys {
     }
 }
 
-/// The calls in the line that use one key.
+/// The calls in the line that use one key, for each [`Use`].
 #[derive(Default)]
-struct Queue {
-    users: BTreeSet<CallNumber>,
-    writers: BTreeSet<CallNumber>,
-}
+struct Queue([BTreeSet<CallNumber>; 3]);
 
 impl Queue {
-    fn has_older_rival(&self, call: CallNumber, writes: bool) -> bool {
-        let rivals = if writes { &self.users } else { &self.writers };
-        rivals.first().is_some_and(|oldest| *oldest < call)
+    fn has_older_rival(&self, call: CallNumber, how: Use) -> bool {
+        let mut rivals = Use::ALL.into_iter().filter(|other| other.clashes_with(how));
+        rivals.any(|other| self.0[other as usize].first().is_some_and(|oldest| *oldest < call))
     }
 
-    /// The calls that have no older rival for this key: one writer, or the readers in front of it.
+    fn use_of_oldest(&self) -> Option<Use> {
+        let firsts =
+            Use::ALL.into_iter().filter_map(|how| Some((self.0[how as usize].first()?, how)));
+        firsts.min_by_key(|(call, _)| **call).map(|(_, how)| how)
+    }
+
+    /// The calls that have no older rival for this key: the oldest one, and those of its kind right behind it.
     fn heads(&self) -> impl Iterator<Item = CallNumber> {
-        let is_head = |call: &CallNumber| !self.has_older_rival(*call, self.writers.contains(call));
-        self.users.iter().copied().take_while(is_head)
+        self.use_of_oldest().into_iter().flat_map(|how| {
+            let calls = self.0[how as usize].iter().copied();
+            calls.take_while(move |call| !self.has_older_rival(*call, how))
+        })
     }
 }
 
@@ -57,13 +86,12 @@ impl Line {
     /// Puts a call into the line, or adds to its keys.
     pub(crate) fn join(&mut self, call: CallNumber, keys: &Keys) {
         let place = self.places.entry(call).or_default();
-        for (key, is_written) in &keys.0 {
-            *place.0.entry(*key).or_default() |= is_written;
+        for (key, how) in &keys.0 {
             let queue = self.queues.entry(*key).or_default();
-            queue.users.insert(call);
-            if *is_written {
-                queue.writers.insert(call);
-            }
+            let known = place.0.entry(*key).or_insert(*how);
+            queue.0[*known as usize].remove(&call);
+            *known = known.and(*how);
+            queue.0[*known as usize].insert(call);
         }
     }
 
@@ -75,17 +103,14 @@ impl Line {
         if let Some(entry) = kept.and_then(|key| keys.0.remove_entry(&key)) {
             self.places.insert(call, Keys([entry].into()));
         }
-        for key in keys.0.keys() {
+        for (key, how) in &keys.0 {
             let Some(queue) = self.queues.get_mut(key) else { continue };
-            queue.users.remove(&call);
-            // A reader has held up only the first writer. That spares a key with many readers a look at all of them.
-            if queue.writers.remove(&call) {
-                next.extend(queue.heads());
-            } else {
-                next.extend(queue.writers.first());
-            }
-            if queue.users.is_empty() {
-                self.queues.remove(key);
+            queue.0[*how as usize].remove(&call);
+            match queue.use_of_oldest() {
+                None => _ = self.queues.remove(key),
+                Some(oldest) if oldest.clashes_with(*how) => next.extend(queue.heads()),
+                // The oldest call holds up all that this one has. That spares a key with many readers a look at each of them.
+                Some(_) => {}
             }
         }
         next
@@ -102,18 +127,21 @@ impl Line {
     /// Whether no older call clashes with a call, and no commit can change what it is about to read.
     pub(crate) fn may_start(&self, call: CallNumber) -> bool {
         let mut keys = self.places.get(&call).into_iter().flat_map(|keys| &keys.0);
-        keys.all(|(key, writes)| {
-            !self.commits.contains_key(key) && !self.has_older_rival(*key, call, *writes)
+        keys.all(|(key, how)| {
+            let is_changing = *how != Use::Adds && self.commits.contains_key(key);
+            !is_changing && !self.has_older_rival(*key, call, *how)
         })
     }
 
     /// Whether the commit of a call would take no key from an older call.
     pub(crate) fn may_commit(&self, call: CallNumber, keys: &Keys) -> bool {
-        keys.written().all(|key| !self.has_older_rival(key, call, true))
+        keys.0
+            .iter()
+            .all(|(key, how)| *how == Use::Reads || !self.has_older_rival(*key, call, *how))
     }
 
-    fn has_older_rival(&self, key: u64, call: CallNumber, writes: bool) -> bool {
-        self.queues.get(&key).is_some_and(|queue| queue.has_older_rival(call, writes))
+    fn has_older_rival(&self, key: u64, call: CallNumber, how: Use) -> bool {
+        self.queues.get(&key).is_some_and(|queue| queue.has_older_rival(call, how))
     }
 
     pub(crate) fn begin_commit(&mut self, keys: &Keys) {
@@ -147,7 +175,11 @@ mod tests {
     use super::*;
 
     fn clash(first: &Keys, second: &Keys) -> bool {
-        first.0.iter().any(|(key, writes)| second.0.get(key).is_some_and(|too| *writes || *too))
+        let is_harmless = |uses| matches!(uses, (Use::Reads, Use::Reads) | (Use::Adds, Use::Adds));
+        first
+            .0
+            .iter()
+            .any(|(key, how)| second.0.get(key).is_some_and(|other| !is_harmless((*how, *other))))
     }
 
     proptest! {
@@ -155,7 +187,7 @@ mod tests {
 
         #[test]
         fn a_call_starts_once_no_older_one_clashes_and_is_named_when_that_happens(
-            calls in prop::collection::vec(prop::collection::btree_map(0..4_u64, any::<bool>(), 0..4), 8),
+            calls in prop::collection::vec(prop::collection::btree_map(0..4_u64, prop::sample::select(&Use::ALL[..]), 0..4), 8),
             leaving in Just((0..8).collect::<Vec<u64>>()).prop_shuffle(),
         ) {
             let mut present: BTreeMap<_, _> = (0..).map(CallNumber).zip(calls.into_iter().map(Keys)).collect();

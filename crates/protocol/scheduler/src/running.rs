@@ -13,6 +13,7 @@ use crate::call::{CallNumber, CallState};
 use crate::cluster::Wishes;
 use crate::dag::{Dag, PROLOGUE};
 use crate::deploying::NO_GPU;
+use crate::line::Use;
 use crate::orders::{OrderId, Placement, Work};
 use crate::scheduler::{Scheduler, Timer};
 use crate::views::CallError;
@@ -226,7 +227,9 @@ impl Scheduler {
         let Some(call) = self.calls.get_mut(number) else { return };
         let dag = call.dag.clone();
         let Some(attempt) = call.attempt() else { return };
-        attempt.keys.add(&done.read, &done.written);
+        attempt.keys.add(&done.read, Use::Reads);
+        attempt.keys.add(&done.added, Use::Adds);
+        attempt.keys.add(&done.written, Use::Writes);
         let function = &dag.steps[step].function;
         match done.ending {
             Some(Ending::Finished(finished)) => self.finish_step(order, placement, finished),

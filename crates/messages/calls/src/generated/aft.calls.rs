@@ -362,7 +362,7 @@ pub mod report {
         /// The task came without its code or its source, and the process does not have that.
         #[prost(message, tag = "5")]
         LacksCode(::aft_api::v1::Mark),
-        /// The function has not begun.
+        /// The function has not begun, or has polled a future for too long.
         #[prost(message, tag = "6")]
         Missing(super::MissingKeys),
         /// The result is one of the task's `invalid_results`.
@@ -547,7 +547,7 @@ pub struct Needs {
     pub reservations: ::prost::alloc::vec::Vec<Reservation>,
 }
 /// The keys of a call that keeps losing them to the calls of other schedulers. The sidecar refuses a Commit of another scheduler
-/// that writes one of these keys, unless that call is older. The refusal is a conflict that may be retried.
+/// that writes one of these keys, if that call is younger. The refusal is a conflict that may be retried.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Reservation {
     /// When the call arrived, in milliseconds since the Unix epoch.
@@ -690,6 +690,9 @@ pub struct Done {
     pub read: ::prost::alloc::vec::Vec<u64>,
     #[prost(fixed64, repeated, tag = "2")]
     pub written: ::prost::alloc::vec::Vec<u64>,
+    /// Those of the sets to which it has added.
+    #[prost(fixed64, repeated, tag = "15")]
+    pub added: ::prost::alloc::vec::Vec<u64>,
     /// The function has sent a message, or has written outside of the transaction.
     #[prost(bool, tag = "10")]
     pub has_side_effects: bool,

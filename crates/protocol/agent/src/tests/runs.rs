@@ -35,7 +35,7 @@ fn a_merge_counts_as_a_write() {
     rig.report(MAIN, "", task, Some(report));
     assert_eq!(rig.respond(found(None)).end, None);
     let done = rig.done();
-    assert_eq!(done.written, [key_digest("set")]);
+    assert_eq!(done.added, [key_digest("set")]);
     let Some(Ending::Finished(finished)) = done.ending else { panic!("the run has not finished") };
     assert!(finished.has_merged_output && finished.held_id == "id");
 }
