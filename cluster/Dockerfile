@@ -1,4 +1,4 @@
-# The image of the sidecar, the manager and the load balancer, which also carries the adapter for Cloudburst.
+# The image of the sidecar, the manager and the load balancer, which also carries the adapter and the scheduler for Cloudburst.
 # Build it from the root of the repository:
 #   docker build --file cluster/Dockerfile --tag aft-sidecar:0.9.0 .
 
@@ -27,10 +27,14 @@ COPY --from=build /source/target/release/aft /usr/local/bin/aft
 # An init container copies this folder into Cloudburst's pods, whose own Python runs it.
 COPY python/aft_cloudburst /usr/share/aft/adapter/aft_cloudburst
 COPY cluster/kubernetes/overlays/cloudburst/bash-env.sh /usr/share/aft/adapter/bash-env.sh
+# A scheduler's pod also copies this folder, and follows its links, so that the binary runs in Cloudburst's older image.
+COPY cluster/kubernetes/overlays/cloudburst/portable-aft.sh /usr/share/aft/portable/aft
+RUN mkdir /usr/share/aft/portable/lib \
+    && ln --symbolic /usr/local/bin/aft $(ldd /usr/local/bin/aft | grep --only-matching '/[^ ]*') /usr/share/aft/portable/lib
 COPY LICENSE /usr/share/doc/aft-sidecar/copyright
 COPY THIRD-PARTY-NOTICES /usr/share/doc/aft-sidecar/THIRD-PARTY-NOTICES
 # COPY keeps the modes of the checkout, which may be readable only for its owner.
-RUN chmod -R a+rX /usr/share/aft /usr/share/doc/aft-sidecar
+RUN chmod a+x /usr/share/aft/portable/aft && chmod -R a+rX /usr/share/aft /usr/share/doc/aft-sidecar
 # Kubernetes can tell only from a number that the user is not root.
 USER 10001:10001
 ENV AFT_ADMIN=0.0.0.0:9464

@@ -5,6 +5,8 @@
 . "$(dirname "${BASH_SOURCE[0]}")/cloudburst.sh"
 # shellcheck source=cluster/scripts/cloudburst-store.sh
 . "$(dirname "${BASH_SOURCE[0]}")/cloudburst-store.sh"
+# shellcheck source=cluster/scripts/cloudburst-scheduler.sh
+. "$(dirname "${BASH_SOURCE[0]}")/cloudburst-scheduler.sh"
 # shellcheck source=cluster/scripts/cloudburst-trial.sh
 . "$(dirname "${BASH_SOURCE[0]}")/cloudburst-trial.sh"
 
@@ -12,7 +14,6 @@ readonly PATCHES=$tree/overlays/cloudburst/patches
 # The adapter's limit of 366 days.
 readonly LIFETIME_MAX_S=31622400
 restarts_cloudburst=false
-read -r -a sidecar_sets <<<"$(sets_with_sidecars "$storage")"
 
 check_adapter_settings() {
     local name value
@@ -32,6 +33,7 @@ check_adapter_settings() {
         esac
     done < <(grep '^ADAPTER_' "$work/settings")
     check_store_settings
+    check_scheduler_settings
 }
 
 # adapted_containers DAEMON_SET: the containers that its patch gives the adapter.
@@ -88,19 +90,14 @@ saved_probes() {
 # annotations DAEMON_SET
 annotations() {
     saved_probes "$1"
-    if [ "$1" != scheduler-nodes ]; then
-        saved_cache "$1"
-    elif [ "$storage" != anna ]; then
-        saved_routing_address
-    fi
+    if [ "$1" = scheduler-nodes ]; then routing_annotation; else saved_cache "$1"; fi
 }
 
 # adapter_options DAEMON_SET
 adapter_options() {
     local options
     if [ "$1" = scheduler-nodes ]; then
-        options="--future-lifetime $(setting ADAPTER_FUTURE_LIFETIME) $(setting ADAPTER_SCHEDULER_OPTIONS)"
-        if [ "$storage" != anna ]; then options="--serve-anna $options"; fi
+        options=$(scheduler_options)
     else
         options=$(setting ADAPTER_EXECUTOR_OPTIONS)
     fi
@@ -109,32 +106,24 @@ adapter_options() {
 
 # render_patch DAEMON_SET
 render_patch() {
-    local saved for_store='/# without Anna$/d'
+    local saved edits=
     saved=$(annotations "$1") || exit
     if [ -n "$saved" ]; then printf 'metadata:\n  annotations:\n%s\n' "$saved"; fi
-    if [[ $1 == scheduler-nodes && $storage != anna ]]; then for_store="s/ADDRESS_OF_AFT_ANNA/$(routing_address)/" || exit; fi
-    sed -e '/^ *#/d' -e "$for_store" -e "s|image: aft-sidecar:.*|image: \"$image\"|" \
+    if [ "$1" = scheduler-nodes ]; then edits=$(scheduler_edits) || exit; fi
+    sed -e '/^ *#/d' -e "$edits" -e "s|image: aft-sidecar:.*|image: \"$image\"|" \
         -e "s|\(ADAPTER_OPTIONS, value: \)\".*\"|\1\"$(adapter_options "$1")\"|" "$PATCHES/$1.yaml"
     echo "      nodeSelector: {$STOPPED: null}"
 }
 
-# The adapter refuses this option only when it has read Cloudburst's configuration, which the start script writes.
-refuse_pins_everywhere() {
-    local management
-    [[ " $(setting ADAPTER_SCHEDULER_OPTIONS) " == *" --pin-everywhere "* ]] || return 0
-    management=$(containers_with scheduler-nodes MGMT_IP | awk 'tolower($2) != "null" && $2 != "~"') || exit
-    [ -z "$management" ] ||
-        fail "--pin-everywhere in $settings needs local mode, but scheduler-nodes has a MGMT_IP, so nothing was changed; remove the option"
-}
-
 check_nodes() {
-    local memory
+    local memory unlisted
     read_nodes
-    require_ready_nodes "$SIDECAR_PODS" "$(nodes_of "${daemon_sets[@]}" "${sidecar_sets[@]}")"
+    require_ready_nodes "$SIDECAR_PODS" "$(nodes_of "${daemon_sets[@]}" "${SIDECAR_SETS[@]}")"
     for_each_kind require_nodes_for
+    unlisted=$(find_unlisted_schedulers) || fail "nothing was changed, because $unlisted"
     if $restarts_cloudburst; then for_each_kind refuse_tainted_nodes; fi
     memory=$(rendered_field DaemonSet "{$POD.containers[?(@.name==\"sidecar\")].resources.requests.memory}")
-    require_memory "$memory" "${sidecar_sets[@]}"
+    require_memory "$memory" "${SIDECAR_SETS[@]}"
 }
 
 # The API server tries each patch, so one that it refuses changes nothing, and one without effect restarts nothing.
@@ -147,7 +136,6 @@ prepare_cloudburst() {
     done
     in_hydro needs patch daemonsets.apps
     refuse_other_store
-    refuse_pins_everywhere
     for name in "${daemon_sets[@]}"; do
         check_daemon_set "$name"
         patches[$name]=$(render_patch "$name")
@@ -163,6 +151,8 @@ prepare_cloudburst() {
 announce_cloudburst() {
     if $restarts_cloudburst; then
         announce_restart "${daemon_sets[@]}"
+        echo "Afterwards, register those DAGs again that you have registered without aft, or with its release 0.9.0 or older."
+        clients_use_anna || echo "Clients must run inside of the Kubernetes cluster, see docs/kubernetes.md#where-clients-connect."
     else
         echo "Cloudburst's executors and schedulers keep running."
     fi
@@ -171,10 +161,10 @@ announce_cloudburst() {
         return
     fi
     if [ "$storage" != anna ]; then
-        echo "Cloudburst leaves Anna, and takes no data along. Its clients must then run inside of the Kubernetes cluster."
+        echo "Cloudburst leaves Anna, and takes no data along."
         return
     fi
-    echo "Once a call has written a key, Cloudburst without aft can read that key, but no longer overwrite it."
+    echo "Once a call or a client has written a key, Cloudburst without aft can read that key, but no longer overwrite it."
     if [ "$(setting AFT_ANNA_ISOLATION)" != false ]; then echo "Anna keeps the isolation levels permanently."; fi
 }
 
@@ -182,9 +172,13 @@ announce_cloudburst() {
 plan_before_sidecars() {
     plan_trials
     plan_anna_service
-    $restarts_cloudburst || return 0
+    if ! $restarts_cloudburst; then
+        plan_cluster_key
+        return
+    fi
     change "apply all but the sidecars, with the image $image" apply --filename "$work/objects" --selector 'aft/role!=sidecar'
     change "wait until the manager runs this image" kube rollout status deployment/aft-manager --timeout "${timeout_s}s"
+    plan_cluster_key
     plan_stop "${daemon_sets[@]}"
 }
 
@@ -204,6 +198,7 @@ plan_after_sidecars() {
         change "wait for the sidecars" kube rollout status daemonset/aft-sidecar --timeout "${timeout_s}s"
     fi
     if $restarts_cloudburst; then plan_start "with the adapter" "${daemon_sets[@]}"; fi
+    if clients_use_anna; then plan_no_anna_service; fi
     plan_wait
     change "find a scheduler and an executor that are ready" for_each_kind has_ready_pod
 }

@@ -14,16 +14,21 @@ patched=()
 changed=()
 storage=
 
+# deletions KEY VALUE...: the items of a patch that remove these items of a list.
+deletions() { printf "{$1: %s, \$patch: delete}, " "${@:2}"; }
+
 # container_without_adapter DAEMON_SET CONTAINER ROUTING_ADDRESS: removes what the patch has added to a container.
 container_without_adapter() {
-    local probe variables mounts="{mountPath: /$ADAPTER, \$patch: delete}"
-    # shellcheck disable=SC2016 # $patch is a directive for Kubernetes
-    variables=$(printf '{name: %s, $patch: delete}, ' BASH_ENV ADAPTER_{OPTIONS,LOG_STDERR,READY_FILE})
-    if [ -n "$3" ]; then
-        variables+="{name: ROUTE_ADDR, value: \"$3\"}"
-        mounts+=", {mountPath: /requests, \$patch: delete}"
+    local probe variables mounts=("/$ADAPTER") names=(BASH_ENV ADAPTER_{OPTIONS,LOG_STDERR,READY_FILE})
+    if [ "$1" = scheduler-nodes ]; then
+        names+=(AFT_BIN AFT_CLUSTER_KEY)
+        mounts+=("/$KEY_SECRET")
+        if had_sidecar "$1"; then mounts+=(/requests); fi
     fi
-    printf '        - name: %s\n          env: [%s]\n          volumeMounts: [%s]\n' "$2" "$variables" "$mounts"
+    variables=$(deletions name "${names[@]}")
+    if [ -n "$3" ]; then variables+="{name: ROUTE_ADDR, value: \"$3\"}"; fi
+    printf '        - name: %s\n          env: [%s]\n          volumeMounts: [%s]\n' "$2" "$variables" \
+        "$(deletions mountPath "${mounts[@]}")"
     has_our_probe "$1" "$2" || return 0
     probe=$(field "$1" "{.metadata.annotations.aft/probe-$2}") || exit
     if [ -n "$probe" ]; then probe="{\$patch: replace, ${probe#\{}"; fi
@@ -36,7 +41,7 @@ reverse_patch() {
     all=$(field "$name" "{$POD.containers[*].name}") || exit
     adapted=$(containers_with "$name" BASH_ENV) || exit
     cache=$(field "$name" '{.metadata.annotations.aft/cache}') || exit
-    routing=$(field "$name" '{.metadata.annotations.aft/routing-address}') || exit
+    routing=$(field "$name" "$SAVED_ROUTING") || exit
     read -r -a names <<<"$all"
     if [ -n "$cache" ]; then
         host_path=$(field "$name" '{.metadata.annotations.aft/ipc}') || exit
@@ -66,7 +71,10 @@ END
     done
     echo "      volumes:"
     echo "        - {name: $ADAPTER, \$patch: delete}"
-    if [ -n "$routing" ]; then echo "        - {name: aft-requests, \$patch: delete}"; fi
+    if [ "$name" = scheduler-nodes ]; then
+        echo "        - {name: $KEY_SECRET, \$patch: delete}"
+        echo "        - {name: aft-requests, \$patch: delete}"
+    fi
     if [ -n "$cache" ]; then echo "        - {name: ipc, hostPath: {\$patch: replace, ${host_path#\{}}"; fi
 }
 
@@ -120,13 +128,14 @@ prepare_cloudburst() {
 
 announce_cloudburst() {
     if [ ${#changed[@]} -gt 0 ]; then announce_restart "${changed[@]}"; fi
+    echo "Cloudburst alone keeps its DAGs only in memory, so register them again afterwards."
     if [[ $storage == redis || $storage == postgres ]]; then
         echo "Cloudburst returns to Anna, and finds there only what it had before aft. All later data stays in $storage."
         return
     fi
     cat <<'END'
-The data stays in Anna. Without aft, Cloudburst can read the keys that calls have written, but its writes to these keys
-are lost without an error. Before you send calls again, see docs/kubernetes.md#what-stays-in-anna.
+The data stays in Anna. Without aft, Cloudburst can read the keys that calls and clients have written, but its
+writes to these keys are lost without an error. Before you send calls again, see docs/kubernetes.md#what-stays-in-anna.
 END
 }
 
@@ -136,10 +145,9 @@ plan_before_sidecars() {
 }
 
 plan_after_sidecars() {
-    if [[ $storage == redis || $storage == postgres ]]; then
-        in_hydro needs delete services
-        change "delete the service $ANNA_SERVICE" in_hydro kube delete services "$ANNA_SERVICE" --ignore-not-found
-    fi
+    plan_no_anna_service
+    in_hydro needs delete secrets
+    change "delete the schedulers' cluster key" in_hydro kube delete secrets "$KEY_SECRET" --ignore-not-found
     if [ ${#daemon_sets[@]} -eq 0 ]; then return; fi
     if [ ${#changed[@]} -gt 0 ]; then plan_start "without aft" "${changed[@]}"; fi
     plan_wait

@@ -1,9 +1,9 @@
 # Sourced by cloudburst.sh: refuses to stop Cloudburst on nodes where it could not end, or could not start again.
 # shellcheck shell=bash disable=SC2154 # common.sh and the scripts set the other variables
 
-readonly NODE_ROWS='jsonpath={range .items[*]}{.metadata.name},{.metadata.labels.role},{.status.conditions[?(@.type=="Ready")].status},{.status.allocatable.memory},{range .spec.taints[*]}{.key}={.value}={.effect} {end}{"\n"}{end}'
+readonly NODE_ROWS='jsonpath={range .items[*]}{.metadata.name},{.metadata.labels.role},{.status.conditions[?(@.type=="Ready")].status},{.status.allocatable.memory},{range .spec.taints[*]}{.key}={.value}={.effect} {end},{.status.addresses[?(@.type=="InternalIP")].address}{"\n"}{end}'
 readonly NODES_OF_PODS='jsonpath={.items[*].spec.nodeName}'
-# A line NAME,ROLE,READY,MEMORY,TAINTS for each node. It stays empty if you may not list the nodes.
+# A line NAME,ROLE,READY,MEMORY,TAINTS,ADDRESSES for each node. It stays empty if you may not list the nodes.
 node_rows=
 
 read_nodes() {
@@ -70,6 +70,30 @@ refuse_tainted_nodes() {
 require_nodes_for() {
     [[ -z $node_rows || -n $(nodes_of "$@") ]] ||
         fail "no node has the role of $*, so no call could run, and nothing was changed; add such a node first"
+}
+
+# A sidecar connects only to the schedulers that its executors name, and Hydro sets SCHED_IPS once, at its installation.
+# Prints a line for each DaemonSet that misses a scheduler, and fails if there is one.
+find_unlisted_schedulers() {
+    local name lists unlisted status=0
+    for name in "${daemon_sets[@]}"; do
+        if [ "$name" = scheduler-nodes ]; then continue; fi
+        lists=$(containers_with "$name" SCHED_IPS) || exit
+        unlisted=$(cut -d' ' -f2- <<<"$lists" | while read -r list; do schedulers_not_in "$list"; done | sort -u | xargs)
+        if [ -z "$unlisted" ]; then continue; fi
+        echo "SCHED_IPS of $name lacks the schedulers at $unlisted, which would never get ready. Set it to the addresses of all schedulers with: kubectl --namespace $HYDRO_NAMESPACE set env daemonset/$name --containers 'function-*' SCHED_IPS='IP...'"
+        status=1
+    done
+    return $status
+}
+
+# schedulers_not_in LIST: the addresses of their nodes. A list with host names or variables cannot be checked here.
+schedulers_not_in() {
+    [[ $1 =~ ^[0-9.\ ]+$ ]] || return 0
+    rows_of_nodes scheduler-nodes | awk -F, -v list=" $1 " '{
+        for (n = split($6, addresses, " "); n > 0; n--) if (index(list, " " addresses[n] " ")) next
+        print addresses[1]
+    }'
 }
 
 # require_memory QUANTITY DAEMON_SET...: a sidecar that requests more than its node has would never start.

@@ -1,4 +1,4 @@
-# Sourced by cloudburst-create.sh: keeps Cloudburst on one store, and routes it to its schedulers if that store is not Anna.
+# Sourced by cloudburst-create.sh: keeps Cloudburst on one store.
 # shellcheck shell=bash disable=SC2154 # `create` sets the other variables
 
 storage=anna
@@ -7,14 +7,12 @@ if [ "$store" != cloudburst ]; then storage=${store#cloudburst-}; fi
 # overlay_for STORAGE
 overlay_for() { if [ "$1" = anna ]; then echo cloudburst; else echo "cloudburst-$1"; fi; }
 
-# The settings override the overlay, but the patches and the nodes of the sidecars would not follow them.
+# The settings override the overlay, but the checks of this script would not follow them.
 check_store_settings() {
     local chosen
     chosen=$(setting AFT_STORAGE)
     [[ -z $chosen || ${chosen,,} == "$storage" ]] ||
         misused "AFT_STORAGE in $settings contradicts --store $store; remove that line, and choose --store cloudburst, cloudburst-redis or cloudburst-postgres"
-    [[ $storage != anna || " $(setting ADAPTER_SCHEDULER_OPTIONS) " != *" --serve-anna "* ]] ||
-        misused "--serve-anna in $settings needs another store than Anna; remove it, and choose --store cloudburst-redis or cloudburst-postgres"
 }
 
 # installed_setting NAME: the value that the installed sidecars have.
@@ -57,34 +55,4 @@ refuse_other_store() {
         fi
         [ "$installed" = "$wanted" ] || fail "$name in $settings leads to other data than Cloudburst has now, $remedy"
     done
-}
-
-# Prints nothing while the service does not exist. Its name would not do: Hydro's pods have the DNS of their nodes.
-routing_address() {
-    in_hydro ask get services "$ANNA_SERVICE" --ignore-not-found --output 'jsonpath={.spec.clusterIP}'
-}
-
-# The annotation from which `delete` restores the routing address. A DaemonSet that has it keeps it.
-saved_routing_address() {
-    local address mounts
-    if has scheduler-nodes '{.metadata.annotations.aft/routing-address}'; then return; fi
-    address=$(containers_with scheduler-nodes ROUTE_ADDR | awk '{ print $2; exit }') || exit
-    [ -n "$address" ] || fail "scheduler-nodes has no value for ROUTE_ADDR, through which its clients would find the store"
-    mounts=$(field scheduler-nodes "{$POD.containers[*].volumeMounts[*].mountPath}") || exit
-    [[ " $mounts " != *" /requests "* ]] || fail "scheduler-nodes mounts /requests, which its sidecar needs for itself"
-    echo "    aft/routing-address: \"$address\""
-}
-
-# Kubernetes chooses the address of the service, so the patch of the schedulers is complete only now.
-create_anna_service() {
-    in_hydro apply --filename "$tree/overlays/cloudburst/anna-service" || return
-    # shellcheck disable=SC2034 # plan_start applies it
-    patches[scheduler-nodes]=$(render_patch scheduler-nodes) || exit
-}
-
-plan_anna_service() {
-    if [ "$storage" = anna ]; then return; fi
-    in_hydro needs create services
-    in_hydro needs patch services
-    change "apply the service $ANNA_SERVICE, at which the schedulers answer in place of Anna" create_anna_service
 }

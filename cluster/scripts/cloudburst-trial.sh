@@ -9,6 +9,7 @@ readonly TRIAL_REASONS='jsonpath={range .items[?(@.status.phase!="Succeeded")]}O
 # Only the status 2 means a wrong option. An image may start Python by another name, or get its libraries later.
 # shellcheck disable=SC2016 # for the shell in the container
 readonly CHECK_OPTIONS='PYTHONPATH=/aft-adapter${PYTHONPATH:+:$PYTHONPATH} python3.6 -m aft_cloudburst check "$@" 2>/aft-adapter/said; [ $? != 2 ] || { tail -n 1 /aft-adapter/said; exit 2; }'
+readonly CHECK_BINARY='/aft-adapter/aft --version || exit'
 
 # The secret of an earlier --clients stays as it is, so the pods use it, too.
 as_trial() { sed -E "s/^( *(name|secretName)): aft-(sidecar|store${clients:+|clients})$/\1: aft-trial-\3/"; }
@@ -40,17 +41,18 @@ render_sidecar_trials() {
     done
     spec=$(rendered_object DaemonSet aft-sidecar | as_trial | kubectl patch --local --filename - \
         --patch "$(cat "$PATCHES/trial.yaml")" --output "jsonpath={$POD}") || fail "cannot apply $PATCHES/trial.yaml"
-    for node in $(nodes_of "${sidecar_sets[@]}"); do
+    for node in $(nodes_of "${SIDECAR_SETS[@]}"); do
         number=$((number + 1))
         trial_pod "aft-trial-$number"
         echo "spec: {\"nodeName\": \"$node\", ${spec#\{}"
     done >"$folder/2-pods.yaml"
 }
 
-# adapter_trial DAEMON_SET NODE: pulls our image as Cloudburst's pods would, and lets the adapter check its options.
+# adapter_trial DAEMON_SET NODE: pulls our image as Cloudburst's pods would, lets the adapter check its options,
+# and starts a scheduler's binary.
 adapter_trial() {
-    local name=$1 role=executor container options like_cloudburst
-    if [ "$name" = scheduler-nodes ]; then role=scheduler; fi
+    local name=$1 role=executor checks=$CHECK_OPTIONS container options like_cloudburst
+    if [ "$name" = scheduler-nodes ]; then role=scheduler checks="$CHECK_BINARY; $checks"; fi
     container="$POD.containers[?(@.name==\"$(adapted_containers "$name" | head -n 1)\")]"
     like_cloudburst=$(patch_daemon_set "$name" "${patches[$name]}" --dry-run=server --output "jsonpath=
   serviceAccountName: {$POD.serviceAccountName}
@@ -72,7 +74,7 @@ spec:
   tolerations: [{operator: Exists}]
   volumes: [{name: $ADAPTER, emptyDir: {}}]$like_cloudburst
       name: check
-      command: [sh, -c, '$CHECK_OPTIONS', sh, $(printf '"%s", ' "$role" "${options[@]}")]
+      command: [sh, -c, '$checks', sh, $(printf '"%s", ' "$role" "${options[@]}")]
       resources: {requests: {cpu: "0", memory: "0"}}
       terminationMessagePolicy: FallbackToLogsOnError
       volumeMounts: [{name: $ADAPTER, mountPath: /$ADAPTER}]

@@ -2,7 +2,8 @@
 # shellcheck shell=bash disable=SC2154 # common.sh and the scripts set the other variables
 #
 # Cloudburst is stopped as a whole while it changes. In a rolling update, executors with and without the adapter would
-# run together, and a commit hides each direct write of its key. The cache and the sidecar also need the same port.
+# run together, and a commit hides each direct write of its key. The cache and the sidecar also need the same port,
+# and the executors and schedulers of two releases cannot work together.
 #
 # Each step is one patch, and what a later step must know is in that DaemonSet. So after an interruption, either
 # script can continue from what it finds.
@@ -15,7 +16,8 @@ readonly HYDRO_NAMESPACE=default
 readonly STOPPED=aft/stopped
 readonly POD=.spec.template.spec
 # shellcheck disable=SC2034 # the files that source this one use them
-readonly CACHE=cache-container ANNA_SERVICE=aft-anna
+readonly CACHE=cache-container ANNA_SERVICE=aft-anna KEY_SECRET=aft-cluster-key SIDECAR_SETS=(function-nodes gpu-nodes) \
+    SAVED_ROUTING='{.metadata.annotations.aft/routing-address}'
 readonly ADAPTER=aft-adapter
 # Cloudburst's DaemonSets, in the order in which they start.
 daemon_sets=()
@@ -38,12 +40,6 @@ find_daemon_sets() {
 
 # Prints anna, redis or postgres, and nothing before the installation.
 installed_storage() { ask get configmaps aft-sidecar --ignore-not-found --output 'jsonpath={.data.AFT_STORAGE}'; }
-
-# sets_with_sidecars STORAGE: the DaemonSets whose nodes get a sidecar. Without Anna, the schedulers answer from theirs.
-sets_with_sidecars() {
-    if [[ $1 == redis || $1 == postgres ]]; then printf 'scheduler-nodes '; fi
-    echo function-nodes gpu-nodes
-}
 
 # Runs a check once for the schedulers, and once for all DaemonSets of executors, because calls need one pod of each kind.
 for_each_kind() {
@@ -72,8 +68,17 @@ containers_with() {
     awk 'NF > 1' <<<"$rows"
 }
 
-# has_our_probe DAEMON_SET CONTAINER: the patches set this variable together with the readiness probe.
-has_our_probe() { has "$1" "{$POD.containers[?(@.name==\"$2\")].env[?(@.name==\"ADAPTER_LOG_STDERR\")].value}"; }
+# has_our_probe DAEMON_SET CONTAINER: each patch sets one of these variables together with the readiness probe.
+has_our_probe() {
+    local variable paths=
+    for variable in ADAPTER_READY_FILE AFT_CLUSTER_KEY ADAPTER_LOG_STDERR; do
+        paths+="{$POD.containers[?(@.name==\"$2\")].env[?(@.name==\"$variable\")].value}"
+    done
+    has "$1" "$paths"
+}
+
+# had_sidecar DAEMON_SET: on Redis and PostgreSQL, 0.9.0 has given the schedulers this volume for a sidecar's sockets.
+had_sidecar() { has "$1" "{$POD.volumes[?(@.name==\"aft-requests\")].name}"; }
 
 # pods_of DAEMON_SET...: a selector.
 pods_of() { echo "role in ($(joined "${@%-nodes}"))"; }
@@ -92,7 +97,7 @@ missing_pods() {
 }
 
 await_pods() {
-    local deadline=$((SECONDS + timeout_s)) missing
+    local deadline=$((SECONDS + timeout_s)) missing name
     while true; do
         missing=$(missing_pods "$1") || exit
         if [ -z "$missing" ]; then return; fi
@@ -100,7 +105,8 @@ await_pods() {
         sleep 1
     done
     echo "$1: $missing. See: kubectl --namespace $HYDRO_NAMESPACE describe pods --selector '$(pods_of "$1")'" >&2
-    show_unready_pods "$1"
+    # Schedulers and executors get ready only together, so the cause may be in the pods of another DaemonSet.
+    for name in "${daemon_sets[@]}"; do show_unready_pods "$name"; done
     return 1
 }
 
@@ -120,7 +126,7 @@ show_unready_pods() {
 announce_restart() {
     cat <<END
 This stops and restarts all pods of these DaemonSets in the namespace $HYDRO_NAMESPACE: $*.
-Running calls are lost, and you must register your DAGs again. If the script fails or is interrupted in between,
+The calls that have not ended are lost. If the script fails or is interrupted in between,
 Cloudburst stays stopped until you run cluster/scripts/create or cluster/scripts/delete again.
 END
 }
@@ -155,6 +161,12 @@ plan_wait() {
     for name in "${daemon_sets[@]}"; do change "wait for the pods of $name" await_pods "$name"; done
 }
 
+plan_no_anna_service() {
+    in_hydro exists services "$ANNA_SERVICE" || return 0
+    in_hydro needs delete services
+    change "delete the service $ANNA_SERVICE" in_hydro kube delete services "$ANNA_SERVICE" --ignore-not-found
+}
+
 # Lists Cloudburst's pods, and fails if they do not all run with the adapter.
 show_cloudburst() {
     local name problem status=0
@@ -175,5 +187,7 @@ show_cloudburst() {
         echo "$name: ${problem:-ready, with the adapter}"
         if [ -n "$problem" ]; then status=1; fi
     done
+    read_nodes
+    find_unlisted_schedulers || status=1
     return $status
 }

@@ -5,15 +5,9 @@ metadata:
 spec:
   template:
     spec:
-      # A scheduler answers Anna's protocol from the sidecar on its node.
-      affinity:
-        nodeAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            nodeSelectorTerms:
-              - matchExpressions: [{key: role, operator: In, values: [function, gpu, scheduler]}]
       containers:
         - name: sidecar
-          # Hydro's scheduler nodes have only 4 GiB.
+          # This suits the cache in config.yaml.
           resources:
             requests: {memory: 1Gi}
             limits: {memory: 2Gi}

@@ -1,5 +1,5 @@
 # Makes the start script of Cloudburst's image run the adapter. Bash reads this file first, because BASH_ENV names it.
-# The script itself must still run, since it generates Cloudburst's modules and writes its configuration.
+# The script itself must still run, since it writes the configuration, and generates the modules that functions may import.
 # shellcheck shell=bash
 
 python3.6() {

@@ -1,5 +1,6 @@
 # The sidecars run in the network of their hosts, so the selectors of ../../base do not match their traffic. The
 # cluster key protects port 7778. If you know the addresses of your nodes, narrow both blocks to them.
+# No policy here limits outgoing connections or selects Cloudburst's pods, so the sidecars reach the schedulers' port 5014.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

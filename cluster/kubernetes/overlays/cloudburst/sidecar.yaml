@@ -15,8 +15,8 @@ spec:
           requiredDuringSchedulingIgnoredDuringExecution:
             nodeSelectorTerms:
               - matchExpressions: [{key: role, operator: In, values: [function, gpu]}]
-      # This makes the pod's address in AFT_IP that of the node and its executors. The scheduler looks for the report
-      # of cached keys under that address, and Anna sends its updates there.
+      # This makes the pod's address in AFT_IP that of the node and its executors, so it stays the same across restarts.
+      # The firewall of the schedulers and of the store then needs to admit only the nodes.
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
       containers:

@@ -1,4 +1,4 @@
-# On Redis and PostgreSQL, the schedulers answer Anna's protocol at this service. A service selects only the pods of its
+# The schedulers answer Anna's protocol at this service, whichever store you have. A service selects only the pods of its
 # own namespace, so `create` applies it in Cloudburst's. The protocol has no password, so the service must stay internal.
 apiVersion: v1
 kind: Service

@@ -1,5 +1,5 @@
 # For `kubectl patch` of Hydro's DaemonSet function-nodes: the executors get the adapter, and use their node's sidecar.
-# An executor creates its ADAPTER_READY_FILE when a scheduler can place calls on it.
+# An executor creates its ADAPTER_READY_FILE when a scheduler can place calls on it. Only 0.9.0 has set ADAPTER_LOG_STDERR.
 spec:
   template:
     spec:
@@ -21,7 +21,7 @@ spec:
           env:
             - {name: BASH_ENV, value: /aft-adapter/bash-env.sh}
             - {name: ADAPTER_OPTIONS, value: ""}
-            - {name: ADAPTER_LOG_STDERR, value: "1"}
+            - {name: ADAPTER_LOG_STDERR, $patch: delete}
             - {name: ADAPTER_READY_FILE, value: /aft-adapter/function-1.ready}
           readinessProbe:
             exec: {command: [test, -e, /aft-adapter/function-1.ready]}
@@ -33,7 +33,7 @@ spec:
           env:
             - {name: BASH_ENV, value: /aft-adapter/bash-env.sh}
             - {name: ADAPTER_OPTIONS, value: ""}
-            - {name: ADAPTER_LOG_STDERR, value: "1"}
+            - {name: ADAPTER_LOG_STDERR, $patch: delete}
             - {name: ADAPTER_READY_FILE, value: /aft-adapter/function-2.ready}
           readinessProbe:
             exec: {command: [test, -e, /aft-adapter/function-2.ready]}
@@ -44,7 +44,7 @@ spec:
           env:
             - {name: BASH_ENV, value: /aft-adapter/bash-env.sh}
             - {name: ADAPTER_OPTIONS, value: ""}
-            - {name: ADAPTER_LOG_STDERR, value: "1"}
+            - {name: ADAPTER_LOG_STDERR, $patch: delete}
             - {name: ADAPTER_READY_FILE, value: /aft-adapter/function-3.ready}
           readinessProbe:
             exec: {command: [test, -e, /aft-adapter/function-3.ready]}
