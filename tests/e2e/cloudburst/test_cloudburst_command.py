@@ -95,7 +95,7 @@ def test_the_caller_learns_what_was_not_there_in_time(prefix: str) -> None:
 
         # On a busy machine, the short deadline can end a call for another reason.
         until(lambda: is_answered(prefix, cloudburst.single([], Reference(prefix))), PATIENCE_S)
-        until(lambda: is_answered("no function", cloudburst.single([], name=prefix)), PATIENCE_S)
+        until(lambda: is_answered("not registered", cloudburst.single([], name=prefix)), PATIENCE_S)
         polls = [["poll", prefix]]
         until(lambda: is_answered("--outside-function", cloudburst.single(polls)), PATIENCE_S)
         for node in cloudburst.nodes:

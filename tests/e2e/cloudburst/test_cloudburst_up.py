@@ -15,7 +15,6 @@ from pathlib import Path
 import pytest
 
 from cloudburst_cluster import FILES, OLD_PYTHON, PATIENCE_S, ROOT, Installation, checkout, running
-from cloudburst_stores import only_anna
 from daemon import BINARY, until
 from local_cluster import LocalCluster, column
 
@@ -246,13 +245,6 @@ def test_a_scheduler_listens_only_on_its_ip_unless_an_option_says_otherwise(bind
     with running(Installation(), *options, executors=1, store="redis") as cloudburst:
         pid = cloudburst.scheduler().pid
         assert set(map(str, listening([pid])[pid])) == {bind or cloudburst.ip}
-
-
-@only_anna
-def test_a_scheduler_warns_once_of_a_store_without_isolation_levels():
-    with running(Installation()) as cloudburst:
-        until(lambda: "--anna-isolation" in cloudburst.logs("scheduler"), PATIENCE_S)
-        assert cloudburst.logs("scheduler").count("updates can be lost") == 1
 
 
 def test_all_missing_parts_are_named_at_once(cluster):

@@ -116,6 +116,7 @@ def test_a_backup_and_clients_can_use_the_clusters_anna_directly(cluster):
     program = """
 import subprocess
 connection.put_object("lamps", 12)
+del os.environ["AFT_CONFIG"]
 anna = os.environ["CLOUDBURST_ANNA"]
 store = ["--storage", "anna", "--anna-routing", anna, "--ip", "127.0.0.1"]
 subprocess.check_output(["aft", "backup", "--known-keys-only", *store, "backup"])
