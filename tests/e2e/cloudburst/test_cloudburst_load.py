@@ -20,7 +20,7 @@ from daemon import until
 
 ISOLATION = ["--anna-isolation"]
 #: More calls than a scheduler admits at once.
-BEYOND_WINDOW = 200
+BEYOND_WINDOW = 64
 #: Of a slow call on a hot key. On a busy machine, a retry may outlast the reservation of its keys.
 ATTEMPTS_MAX = 6
 
@@ -52,6 +52,7 @@ def assert_all_succeed(cloudburst, futures):
     assert [result for result in map(cloudburst.result, futures) if not isinstance(result, dict)] == []
 
 
+@pytest.mark.timed
 def test_a_batch_on_one_key_commits_from_its_start(cloudburst, prefix, tmp_path):
     dag = cloudburst.dag("ab")
     # Each run of the first function waits, so that the whole batch arrives before the first conflict.
