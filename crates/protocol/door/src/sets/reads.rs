@@ -1,12 +1,13 @@
 //! Shows sets to a get. The head of a set joins the read set, and its version decides which members the get shows.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::plain::{self, Surplus};
 use super::segments::{Head, Segments};
-use super::{conflict, has_guards, has_sets};
+use super::{Merge, conflict, has_guards, has_sets};
 use crate::steps::Work;
 use crate::task::Task;
 use aft_api::ErrorCode;
@@ -28,6 +29,11 @@ struct Candidate {
 
 /// Reads keys, of which any may have a set.
 pub(crate) async fn read(work: &mut Work<'_>, keys: Vec<Key>) -> Result<Vec<ReadValue>, Failure> {
+    // The attempt may end while the store answers, and the door then forgets its merges.
+    let own: Vec<_> = match work.txn {
+        Some(txn) => keys.iter().map(|key| work.merges.merges_into(work.task, txn, key)).collect(),
+        None => Vec::new(),
+    };
     loop {
         match read_stored(work, &keys).await {
             // A get without an attempt is bound to no head, so it can take the newer one.
@@ -35,7 +41,7 @@ pub(crate) async fn read(work: &mut Work<'_>, keys: Vec<Key>) -> Result<Vec<Read
                 if failure.error_code() == ErrorCode::Conflict
                     && work.txn.is_none()
                     && work.task.has_time() => {}
-            reads => return with_own_members(work, &keys, reads?),
+            reads => return with_own_members(&own, reads?),
         }
     }
 }
@@ -229,13 +235,10 @@ fn read_of(members: BTreeSet<Bytes>, lattice: LatticeType) -> ReadValue {
 }
 
 fn with_own_members(
-    work: &Work<'_>,
-    keys: &[Key],
+    own: &[Vec<Arc<Merge>>],
     mut reads: Vec<ReadValue>,
 ) -> Result<Vec<ReadValue>, Failure> {
-    let Some(txn) = work.txn else { return Ok(reads) };
-    for (key, read) in keys.iter().zip(&mut reads).filter(|(_, read)| may_be_set(read)) {
-        let merges = work.merges.merges_into(work.task, txn, key);
+    for (merges, read) in own.iter().zip(&mut reads).filter(|(_, read)| may_be_set(read)) {
         let Some(first) = merges.first() else { continue };
         let lattice = lattice_in(read).unwrap_or(sets::lattice_of(first.is_ordered));
         let mut members = plain::members_in(read, lattice)?;
