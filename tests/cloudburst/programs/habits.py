@@ -134,7 +134,7 @@ def serve_in_child(_):
                 os._exit(0)
         address = listener.getsockname()
     with socket.create_connection(address) as client:
-        return client.recv(10)
+        return client.recv(10).decode()
 
 
 def get_elsewhere(library, key):

@@ -62,7 +62,7 @@ def test_the_hangup_of_a_terminal_ends_no_executor(cloudburst):
 
 
 def test_a_child_keeps_the_sockets_of_its_function(cloudburst):
-    assert run(cloudburst, "serve_in_child") == b"served"
+    assert run(cloudburst, "serve_in_child") == "served"
 
 
 def test_a_first_start_that_fails_is_not_repeated(cloudburst):
