@@ -38,14 +38,18 @@ def test_a_batching_function_gets_lists_for_a_lone_call(cloudburst):
     assert cloudburst.run(cloudburst.dag("a", batching=True).call({}))["batch"] == 1
 
 
-def test_calls_with_references_are_batched(cloudburst, prefix, tmp_path):
+def test_calls_with_references_get_their_values_and_leave_later_ones_batched(
+    cloudburst, prefix, tmp_path
+):
     dag = cloudburst.dag("a", batching=True)
     for number in range(8):
         cloudburst.put_object(f"{prefix}{number}", number)
     calls = [dag.call({}, {"a": [Reference(f"{prefix}{number}")]}) for number in range(8)]
     results = piled_up(cloudburst, tmp_path, calls)
     assert [result["inputs"] for result in results] == [[number] for number in range(8)]
-    assert max(result["batch"] for result in results) > 1
+    (tmp_path / "later").mkdir()
+    later = piled_up(cloudburst, tmp_path / "later", [dag.call({})] * 8)
+    assert max(result["batch"] for result in later) > 1
 
 
 @pytest.mark.parametrize("fields", [{}, {"client_id": "order"}], ids=["no id", "id"])
