@@ -86,7 +86,8 @@ impl Scheduler {
             return self.answer(number, Answer::Error(why));
         }
         wait.looks = wait.looks.saturating_add(1);
-        let pause = backoff(&mut self.random, wait.looks);
+        // Other calls inherit the time of this one, which must not grow older than their deadline.
+        let pause = backoff(&mut self.random, wait.looks).min(self.config.deadline / 4);
         wait.timer = Some(self.timers.set(self.now + pause, Timer::Reference(number)));
         self.references.by_key.insert((key_digest(&wait.key), number));
         self.references.waits.insert(number, wait);
