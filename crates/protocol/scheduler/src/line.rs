@@ -67,7 +67,7 @@ impl Queue {
 
     /// The calls that have no older rival for this key: the oldest one, and those of its kind right behind it.
     fn heads(&self) -> impl Iterator<Item = CallNumber> {
-        self.use_of_oldest().into_iter().flat_map(|how| {
+        self.use_of_oldest().into_iter().flat_map(move |how| {
             let calls = self.0[how as usize].iter().copied();
             calls.take_while(move |call| !self.has_older_rival(*call, how))
         })
