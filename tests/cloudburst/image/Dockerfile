@@ -5,6 +5,6 @@ COPY standin /standin
 COPY programs/counting_client.py messages image/start.sh /
 COPY image/alone.py /cloudburst/cloudburst/server/executor/server.py
 COPY image/alone.py /cloudburst/cloudburst/server/scheduler/server.py
-ENV PYTHONPATH=/standin STANDIN_MESSAGES=/messages STANDIN_ANNA_APART=1
+ENV PYTHONPATH=/standin STANDIN_MESSAGES=/messages
 WORKDIR /cloudburst
 CMD ["bash", "/start.sh"]

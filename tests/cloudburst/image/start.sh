@@ -4,8 +4,8 @@
 python3.6 -c 'open("built", "w").close()'
 mkdir -p conf
 cat >conf/cloudburst-config.yml <<END
-{"ip": "$NODE", "mgmt_ip": "$SCHEDULER",
- "executor": {"thread_id": $THREAD_ID, "scheduler_ips": ["$SCHEDULER"]},
+{"ip": "$NODE", "mgmt_ip": "$MGMT_IP",
+ "executor": {"thread_id": $THREAD_ID, "scheduler_ips": ["${SCHED_IPS// /\", \"}"]},
  "scheduler": {"routing_address": "$ROUTE_ADDR", "policy": "locality"}}
 END
 status=0

@@ -12,9 +12,9 @@ import sys
 import aft_cloudburst  # noqa: F401
 from cloudburst.client.client import CloudburstConnection
 
-#: One more than a node has executors, so that each call needs two nodes.
 FUNCTIONS = [f"draw{number}" for number in range(4)]
-CONCURRENT_CALLS = 3
+#: One more than a node has executors, so that the calls need two nodes.
+CONCURRENT_CALLS = 4
 PAUSE_S = 0.3
 
 
@@ -39,7 +39,7 @@ def fail(client):
     assert client.register_dag("fail", ["divide"], [])[0]
     future = client.call_dag("fail", {})
     assert future.get()[0].startswith("ERROR")
-    print(getattr(future, "obj_id", future))
+    print(future.obj_id)
 
 
 task, scheduler, own_ip = sys.argv[1:]

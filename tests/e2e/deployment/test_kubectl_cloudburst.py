@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ipaddress
 import json
+import re
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -18,7 +19,7 @@ import pytest
 from control_plane import BROKEN_NODE
 from hydro import ANNA_CONFIG, CONTAINERS, after, daemon_set
 from kubectl_scripts import IMAGE, Ended, Scripts, real_cluster
-from manifests import TREE, pod_of
+from manifests import TREE, Object, pod_of
 
 SETTINGS = TREE / "overlays/cloudburst/settings.env"
 CREATE = ("create", "--store", "cloudburst", "--settings", str(SETTINGS), "--image", IMAGE)
@@ -26,6 +27,7 @@ REDIS_SETTINGS = TREE / "overlays/cloudburst-redis/settings.env"
 ON_REDIS = ("--store", "cloudburst-redis", "--settings", str(REDIS_SETTINGS))
 NAMES = [f"{role}-nodes" for role in CONTAINERS]
 RESTART = f"restarts all pods of these DaemonSets in the namespace default: {' '.join(NAMES)}.\n"
+DEFAULT_OPTIONS = "--future-lifetime 86400 --serve-anna --admin 127.0.0.1:5013"
 
 
 @pytest.fixture(scope="module")
@@ -54,6 +56,18 @@ def templates(scripts: Scripts) -> str:
     rows = "jsonpath={.items[*].spec.template} {.items[*].metadata.annotations.aft/cache}"
     command = [scripts.real, "--namespace=default", "get", "daemonsets", "--output", rows]
     return subprocess.check_output(command, env=scripts.environment, text=True)
+
+
+def scheduler_after(*recordings: str) -> Object:
+    """The scheduler's container after the patches of these runs."""
+    workload = daemon_set("scheduler")
+    for recording in recordings:
+        workload = after(recording, workload)
+    return dict(pod_of(workload)["containers"][0])
+
+
+def scheduler_variables(*recordings: str) -> dict[str, str]:
+    return {variable["name"]: variable["value"] for variable in scheduler_after(*recordings)["env"]}
 
 
 def change_executors(scripts: Scripts, container: dict[str, object]) -> None:
@@ -111,6 +125,19 @@ def test_a_node_on_which_cloudburst_could_not_start_again_is_named(scripts: Scri
     scripts.prepare("taint", "nodes", BROKEN_NODE, "repair-")
 
 
+def test_a_scheduler_that_the_executors_do_not_name_is_refused(scripts: Scripts) -> None:
+    def name_schedulers(setting: str) -> None:
+        executors = "daemonset/function-nodes", "--containers=function-*"
+        scripts.prepare("--namespace=default", "set", "env", *executors, setting)
+
+    scripts.change_node(BROKEN_NODE, {"addresses": [{"type": "InternalIP", "address": "10.0.0.3"}]})
+    name_schedulers("SCHED_IPS=10.0.0.30 10.0.0.4")
+    ended = scripts.run("cloudburst-unlisted-scheduler", *CREATE)
+    assert (ended.status, ended.changes) == (1, [])
+    assert "SCHED_IPS of function-nodes lacks the schedulers at 10.0.0.3," in ended.error
+    name_schedulers("SCHED_IPS-")
+
+
 def test_a_dry_run_names_the_restarts(scripts: Scripts) -> None:
     ended = scripts.run("cloudburst-dry", *CREATE, "--dry-run")
     assert (ended.status, ended.changes) == (0, []), ended.error
@@ -142,11 +169,14 @@ def test_cloudburst_is_stopped_while_the_sidecars_start(scripts: Scripts) -> Non
     assert RESTART in announced
     assert "no longer overwrite it" in announced
     assert "keeps the isolation levels permanently" in announced
+    assert "Clients must run inside of the Kubernetes cluster" in announced
     assert steps(ended) == [
         "try the image, the settings and the store on each node",
         "try the options of the adapter in Cloudburst's image",
+        "apply the service aft-anna, at which the schedulers answer Anna's protocol",
         f"apply all but the sidecars, with the image {IMAGE}",
         "wait until the manager runs this image",
+        "copy the cluster key into the namespace default, for the schedulers",
         *(f"stop the pods of {name}" for name in NAMES),
         "wait until these pods have ended",
         f"apply the secrets and the overlay cloudburst with the image {IMAGE}",
@@ -160,6 +190,9 @@ def test_cloudburst_is_stopped_while_the_sidecars_start(scripts: Scripts) -> Non
     status = scripts.run("cloudburst-status", "status")
     assert (status.status, status.out.count("aft-sidecar-")) == (0, 2)
     assert status.out.count(": ready, with the adapter\n") == 3
+    variables = scheduler_variables("cloudburst-create")
+    assert ipaddress.ip_address(variables["ROUTE_ADDR"]).is_private
+    assert variables["ADAPTER_OPTIONS"] == DEFAULT_OPTIONS
 
 
 def test_a_second_run_leaves_cloudburst_running(scripts: Scripts) -> None:
@@ -186,15 +219,27 @@ def test_commands_for_other_overlays_are_refused(scripts: Scripts) -> None:
 
 
 def test_new_options_of_the_adapter_restart_cloudburst(scripts: Scripts, place: Path) -> None:
-    options = "ADAPTER_EXECUTOR_OPTIONS=--outside-prefix a/b\nADAPTER_SCHEDULER_OPTIONS=--deadline 9\n"
+    options = (
+        "ADAPTER_EXECUTOR_OPTIONS=--outside-prefix a/b\n"
+        "ADAPTER_SCHEDULER_OPTIONS=--admin=0.0.0.0:9000 --clients-use-anna\n"
+    )
     (place / "settings").write_text(SETTINGS.read_text().replace("=86400", "=60") + options)
     ended = scripts.run("cloudburst-options", *CREATE, "--settings", str(place / "settings"))
     assert ended.status == 0, ended.error
     assert RESTART in ended.out
-    wanted = {"gpu": "--outside-prefix a/b", "scheduler": "--future-lifetime 60 --deadline 9"}
-    for role, value in wanted.items():
-        pod = pod_of(after("cloudburst-options", after("cloudburst-create", daemon_set(role))))
-        assert {"name": "ADAPTER_OPTIONS", "value": value} in pod["containers"][0]["env"]
+    runs = "cloudburst-create", "cloudburst-options"
+    pod = pod_of(after(runs[1], after(runs[0], daemon_set("gpu"))))
+    assert {"name": "ADAPTER_OPTIONS", "value": "--outside-prefix a/b"} in pod["containers"][0]["env"]
+    variables = scheduler_variables(*runs)
+    assert variables["ADAPTER_OPTIONS"] == "--future-lifetime 60 --admin=0.0.0.0:9000 --clients-use-anna"
+    probe = scheduler_after(*runs)["readinessProbe"]["httpGet"]
+    assert (probe["host"], probe["port"]) == ("127.0.0.1", 9000)
+    assert variables["ROUTE_ADDR"] == "anna.example", "clients go to Anna again"
+    assert "delete the service aft-anna" in steps(ended)
+
+    back = scripts.run("cloudburst-options-back", *CREATE)
+    assert back.status == 0, back.error
+    assert ipaddress.ip_address(scheduler_variables(*runs, "cloudburst-options-back")["ROUTE_ADDR"])
 
 
 def test_delete_restores_cloudburst_and_configures_its_caches(scripts: Scripts, place: Path) -> None:
@@ -212,6 +257,8 @@ def test_delete_restores_cloudburst_and_configures_its_caches(scripts: Scripts, 
         "wait until these pods have ended",
         "delete the daemons of aft",
         "wait until the daemons have ended",
+        "delete the service aft-anna",
+        "delete the schedulers' cluster key",
         *(f"start {name} without aft" for name in NAMES),
         *(f"wait for the pods of {name}" for name in NAMES),
         "copy Anna's configuration into each cache that waits for it",
@@ -235,10 +282,9 @@ def test_cloudburst_moves_to_redis_and_stays_there_until_delete(scripts: Scripts
     ended = create("create", "", "")
     assert ended.status == 0, ended.error
     assert "takes no data along" in ended.out
-    (scheduler,) = pod_of(after("cloudburst-redis-create", daemon_set("scheduler")))["containers"]
-    variables = {one["name"]: one["value"] for one in scheduler["env"]}
+    variables = scheduler_variables("cloudburst-redis-create")
     assert ipaddress.ip_address(variables["ROUTE_ADDR"]).is_private
-    assert variables["ADAPTER_OPTIONS"] == "--serve-anna --future-lifetime 86400"
+    assert variables["ADAPTER_OPTIONS"] == DEFAULT_OPTIONS
 
     new_password = create("password", "PASSWORD", "PASSWORD2", "--dry-run")
     assert "executors and schedulers keep running" in new_password.out, new_password.error
@@ -258,6 +304,33 @@ def test_cloudburst_moves_to_redis_and_stays_there_until_delete(scripts: Scripts
     assert templates(scripts) == before
 
 
+def test_an_upgrade_replaces_all_that_0_9_0_has_set_up(scripts: Scripts) -> None:
+    before = templates(scripts)
+    scripts.prepare_with_release("0.9.0", *CREATE, *ON_REDIS, "--image", "registry.example/aft:0.9.0")
+    ended = scripts.run("cloudburst-upgrade", *CREATE, *ON_REDIS)
+    assert ended.status == 0, ended.error
+    order = [
+        "copy the cluster key into the namespace default, for the schedulers",
+        "wait until these pods have ended",
+        "wait for the sidecars",
+        "start scheduler-nodes with the adapter",
+    ]
+    assert [step for step in steps(ended) if step in order] == order
+    assert not re.search("ADAPTER_LOG_STDERR|tcpSocket|name.:.aft-requests", templates(scripts))
+    status = scripts.run("cloudburst-upgraded-status", "status")
+    assert (status.status, status.out.count("aft-sidecar-")) == (0, 1), "the scheduler has lost its own"
+    assert scripts.run("cloudburst-upgraded-delete", "delete").status == 0
+    assert templates(scripts) == before
+
+
+def test_delete_also_removes_0_9_0(scripts: Scripts) -> None:
+    before = templates(scripts)
+    scripts.prepare_with_release("0.9.0", *CREATE, *ON_REDIS)
+    ended = scripts.run("cloudburst-delete-0.9.0", "delete")
+    assert ended.status == 0, ended.error
+    assert templates(scripts) == before
+
+
 @pytest.mark.parametrize(
     ("arguments", "setting", "says"),
     [
@@ -267,7 +340,12 @@ def test_cloudburst_moves_to_redis_and_stays_there_until_delete(scripts: Scripts
         ((), "ADAPTER_EXECUTOR_OPTIONS=--outside-prefix a|b", "takes options with only"),
         ((), "ADAPTER_OPTIONS=--deadline 9", "sets ADAPTER_OPTIONS, which is not in"),
         ((), "AFT_STORAGE=redis", "contradicts --store cloudburst"),
-        ((), "ADAPTER_SCHEDULER_OPTIONS=--serve-anna", "needs another store than Anna"),
+        ((), "ADAPTER_SCHEDULER_OPTIONS=--admin localhost", "takes an IPv4 address and a port"),
+        (
+            ON_REDIS[:2],
+            "AFT_REDIS_URL=redis://here\nADAPTER_SCHEDULER_OPTIONS=--clients-use-anna",
+            "needs Anna as the store",
+        ),
     ],
 )
 def test_broken_settings_never_reach_the_cluster(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -58,7 +59,7 @@ def assert_is_removed(cloudburst: Cloudburst) -> None:
     cluster = cloudburst.cluster
     left = cluster.kubectl("get", "all,configmaps,secrets", "--namespace=aft", "--output=name").split()
     assert set(left) <= {"configmap/kube-root-ca.crt"}
-    assert "aft" not in cluster.kubectl("get", "services,pods", "--output=name")
+    assert "aft" not in cluster.kubectl("get", "services,pods,secrets", "--output=name")
     for pod in cloudburst.pods():
         eventually(
             lambda pod=pod: "runs alone" in cluster.kubectl("exec", pod, "--", "ls"), "Cloudburst runs"
@@ -78,7 +79,8 @@ def test_a_counter_stays_exact_while_nodes_and_sidecars_come_and_go(
     client = cloudburst.start_client()
     succeeds(cloudburst.create())
     counter = Counter(cluster, with_task(client, "count"))
-    assert counter.await_calls(10) == {cluster.ips["one"], cluster.ips["two"]}
+    for node in ("one", "two"):
+        counter.await_node(cluster.ips[node])
     succeeds(cloudburst.script("status"))
 
     cluster.add_nodes(three="function")
@@ -86,7 +88,7 @@ def test_a_counter_stays_exact_while_nodes_and_sidecars_come_and_go(
     counter.await_calls(10)
 
     pods, old_sidecars = cloudburst.pods(), sidecars(cluster)
-    assert len(old_sidecars) == (3 if store == "anna" else 4)
+    assert len(old_sidecars) == 3, "a scheduler needs none"
     succeeds(cloudburst.create(AFT_CACHE_BYTES_MAX="64MiB"))
     assert not sidecars(cluster) & old_sidecars
     assert cloudburst.pods() == pods
@@ -108,6 +110,26 @@ def test_a_counter_stays_exact_while_nodes_and_sidecars_come_and_go(
     assert_is_removed(cloudburst)
 
 
+def test_a_new_scheduler_serves_clients_once_the_executors_name_it(cluster: Cluster) -> None:
+    cluster.add_nodes(head="scheduler", one="function")
+    cloudburst = Cloudburst(cluster, "anna")
+    client = cloudburst.start_client()
+    succeeds(cloudburst.create())
+    cluster.add_nodes(second="scheduler")
+    counter = Counter(cluster, with_task(client, "count"))
+    counter.await_calls(10)
+    says = f"SCHED_IPS of function-nodes lacks the schedulers at {cluster.ips['second']},"
+    assert says in refusal(cloudburst.script("status"))
+    assert says in refusal(cloudburst.create())
+
+    both = f"SCHED_IPS={cluster.ips['head']} {cluster.ips['second']}"
+    cluster.kubectl("set", "env", "daemonset/function-nodes", "--containers=function-*", both)
+    eventually(lambda: cloudburst.script("status").returncode == 0, "both schedulers are ready")
+    counter.await_calls(10)
+    numbers, last = counter.finish()
+    assert numbers == list(range(1, last + 1))
+
+
 def test_mistakes_leave_cloudburst_running_or_are_shown_in_its_logs(cluster: Cluster) -> None:
     cluster.add_nodes(head="scheduler", one="function")
     cloudburst = Cloudburst(cluster, "redis")
@@ -124,20 +146,21 @@ def test_mistakes_leave_cloudburst_running_or_are_shown_in_its_logs(cluster: Clu
     call = cluster.hub.output(
         "timeout", PATIENCE_S, *with_task(cloudburst.start_client(), "fail")
     ).strip()
-    (pod,) = (name for name in cloudburst.pods() if name.startswith("function"))
-    logs = {
-        name: cluster.kubectl("logs", pod, "-c", name)
-        for name in ("function-1", "function-2", "function-3")
-    }
-    (executor,) = (name for name, log in logs.items() if f"of the call '{call}'" in log)
-    assert call in cluster.kubectl("exec", pod, "-c", executor, "--", "cat", "log_executor.txt")
+    (scheduler,) = (name for name in cloudburst.pods() if name.startswith("scheduler"))
+    assert call in cluster.kubectl("logs", scheduler, "-c", "scheduler-container")
+    in_pod = "exec", scheduler, "-c", "scheduler-container", "--"
+    adapter = "env", "PYTHONPATH=/aft-adapter", "python3.6", "-m", "aft_cloudburst"
+    assert "ZeroDivisionError" in cluster.kubectl(*in_pod, *adapter, "calls", cluster.ips["head"], call)
+    # The binary must take no library from Cloudburst's image, in which they are too old.
+    mapped = cluster.kubectl(*in_pod, "sh", "-c", "cat $(grep -l lib/aft$ /proc/[0-9]*/maps)")
+    assert set(re.findall(r" (/\S+)/\S+\.so\S*$", mapped, re.MULTILINE)) == {"/aft-adapter/lib"}
 
     # These executors start and stay up, but they find no sidecar.
     stranded = refusal(
         cloudburst.create("--timeout", "90", ADAPTER_EXECUTOR_OPTIONS="--ipc-dir /nowhere")
     )
     assert "on the node one: function-1 function-2 function-3" in stranded
-    assert "takes no work until it has a sidecar" in stranded
+    assert "waiting for a sidecar at /nowhere" in stranded
     assert "function-nodes: 0 of 1 pods are ready" in refusal(cloudburst.script("status"))
     succeeds(cloudburst.delete())
     assert cloudburst.templates() == original

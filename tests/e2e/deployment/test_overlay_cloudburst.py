@@ -15,46 +15,43 @@ import signal
 import socket
 import subprocess
 import sys
+import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from aft._wire import anna_pb2
 from kubernetes_validate import validate  # type: ignore[import-untyped]
 
 from anna import Reader, Server
 from cloudburst_cluster import FILES, Installation, load
 from cluster import on_this_machine
 from containers import WAIT_S, Container
-from daemon import run, until
+from daemon import BINARY, run, until
 from hydro import ANNA_CONFIG, CONTAINERS, after, calls_of, daemon_set, patched
 from manifests import (
     CLUSTER,
     ROOT,
-    TREE,
     Object,
     environment_of,
-    example_settings,
     named,
     pod_of,
     rendered,
 )
 
-OVERLAY = TREE / "overlays/cloudburst"
-
 
 class Nodes:
-    """A scheduler node with the store, a function node and a GPU node. A folder stands for each disk."""
+    """The store, a scheduler node, a function node and a GPU node. A folder stands for each disk."""
 
     def __init__(self, place: Path, cleanup: contextlib.ExitStack) -> None:
         self.place, self._cleanup = place, cleanup
-        *ips, self.manager_ip = (ip for ip, _ in on_this_machine(4))
+        *ips, self.manager_ip, self.anna_ip = (ip for ip, _ in on_this_machine(5))
         self.ips = dict(zip(CONTAINERS, ips, strict=True))
         self.objects = rendered("overlays/cloudburst")
         self._processes: list[subprocess.Popen[bytes]] = []
         self._pods = 0
         self._probes: list[list[str]] = []
-        server = Server(ip=self.ips["scheduler"], offset="0", routing_threads=4)
+        self._scheduler_probe = ""
+        server = Server(ip=self.anna_ip, offset="0", routing_threads=4)
         cleanup.callback(server.kill)
         cleanup.callback(self.stop_cloudburst)
         self.store = cleanup.enter_context(Reader(server.routing))
@@ -65,7 +62,7 @@ class Nodes:
     def start_daemon(self, kind: str, name: str, ip: str) -> Container:
         pod = pod_of(named(self.objects, kind, name))
         (container,) = pod["containers"]
-        secret = {"AFT_ANNA_ROUTING": self.ips["scheduler"], "AFT_ANNA_CACHE_REPORT": "200ms"}
+        secret = {"AFT_ANNA_ROUTING": self.anna_ip}
         given = environment_of(container, self.objects, secret, ip, self.manager_ip)
         given["AFT_CLUSTER_KEY"] = str(self.place / "cluster.pem")
         if "AFT_DNS" in given:
@@ -90,9 +87,15 @@ class Nodes:
         for container in containers:
             mounts = self._mounts(pod, container, ip, home)
             given = {one["name"]: moved(one.get("value", ""), mounts) for one in container["env"]}
-            given |= {"NODE": ip, "SCHEDULER": self.ips["scheduler"], "STANDIN_SCHEDULER": ip}
+            given |= {"NODE": ip, "SCHED_IPS": self.ips["scheduler"], "MGMT_IP": self.manager_ip}
+            # The scheduler's own address stands for that of its service.
             given["ROUTE_ADDR"] = self.ips["scheduler"]
             given["AFT_IPC_DIR"] = moved("/requests", mounts)
+            if "AFT_CLUSTER_KEY" in given:
+                # All nodes share this machine's 127.0.0.1.
+                probe = container["readinessProbe"]["httpGet"]
+                given["ADAPTER_OPTIONS"] = given["ADAPTER_OPTIONS"].replace(probe["host"], ip)
+                self._scheduler_probe = f"http://{ip}:{probe['port']}{probe['path']}"
             if "ADAPTER_READY_FILE" in given:
                 probe = container["readinessProbe"]["exec"]["command"]
                 self._probes.append([moved(word, mounts) for word in probe])
@@ -108,16 +111,20 @@ class Nodes:
     def count_ready_executors(self) -> int:
         return sum(subprocess.call(probe) == 0 for probe in self._probes)
 
-    def run_dag(self, name: str, length: int, calls: int) -> Object:
+    def probe_scheduler(self) -> int | None:
+        """The HTTP status, or None if nothing listens."""
+        try:
+            with urllib.request.urlopen(self._scheduler_probe, timeout=WAIT_S) as response:
+                return int(response.status)
+        except OSError as error:
+            return getattr(error, "code", None)
+
+    def run_dag(self, calls: int) -> Object:
         command = [sys.executable, str(FILES / "programs/on_kubernetes.py"), self.ips["scheduler"]]
-        command += [name, str(length), str(calls)]
+        command.append(str(calls))
         path = f"{self.environment['PYTHONPATH']}:{ROOT / 'python'}"
         environment = {**self.environment, "PYTHONPATH": path}
         return dict(json.loads(subprocess.check_output(command, env=environment, timeout=WAIT_S)))
-
-    def report(self, ip: str) -> list[str]:
-        found = self.store.lww(f"ANNA_METADATA|cache_ip|{ip}")
-        return list(anna_pb2.StringSet.FromString(found.value).keys) if found else []
 
     def _mounts(self, pod: Object, container: Object, ip: str, home: Path) -> dict[str, Path]:
         volumes = {volume["name"]: volume for volume in pod.get("volumes", [])}
@@ -126,6 +133,8 @@ class Nodes:
             on_host = volumes[mount["name"]].get("hostPath")
             folder = Path(f"{self.place / ip}{on_host['path']}") if on_host else home / mount["name"]
             folder.mkdir(parents=True, exist_ok=True)
+            if volumes[mount["name"]].get("secret", {}).get("secretName") == "aft-cluster-key":
+                shutil.copy(self.place / "cluster.pem", folder)
             folders[mount["mountPath"]] = folder
         return folders
 
@@ -147,11 +156,15 @@ def moved(text: str, paths: dict[str, Path]) -> str:
 
 
 def fill_image(root: Path) -> None:
-    """Copy what the Dockerfile's last stage takes from the repository."""
+    """Make what the Dockerfile's last stage has below /usr/share."""
     last_stage = (CLUSTER / "Dockerfile").read_text().rpartition("\nFROM ")[2]
     for source, target in re.findall(r"^COPY ([^-]\S+) /(\S+)$", last_stage, re.MULTILINE):
         (root / target).parent.mkdir(parents=True, exist_ok=True)
         (shutil.copytree if (ROOT / source).is_dir() else shutil.copy)(ROOT / source, root / target)
+    (root / "usr/local/bin").mkdir(parents=True)
+    (root / "usr/local/bin/aft").symlink_to(Path(BINARY).resolve())
+    for step in re.findall(r"^RUN (.*/portable/.*)$", last_stage.replace("\\\n", ""), re.MULTILINE):
+        subprocess.run(["sh", "-ec", step.replace(" /usr/", f" {root}/usr/")], check=True)
 
 
 def cloudburst_image(place: Path) -> dict[str, str]:
@@ -160,7 +173,10 @@ def cloudburst_image(place: Path) -> dict[str, str]:
     (place / "bin/python3.6").write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} "$@"\n')
     (place / "bin/python3.6").chmod(0o755)
     own = {"PATH": f"{place / 'bin'}:{os.environ['PATH']}", "PYTHONPATH": Installation().path}
-    return Installation().environment(place) | own
+    environment = Installation().environment(place) | own
+    # The image has no binary of ours.
+    del environment["AFT_BIN"]
+    return environment
 
 
 @pytest.fixture
@@ -177,30 +193,29 @@ def test_dags_run_over_two_nodes_until_the_overlay_is_removed(nodes: Nodes) -> N
         sidecar.await_success("aft", "health")
     workloads = [after("cloudburst-create", daemon_set(role)) for role in CONTAINERS]
     scheduler, *executors = workloads
-    homes = [home for workload in executors for home in nodes.start_cloudburst(workload)]
-    until(lambda: all((home / "log_executor.txt").exists() for home in homes), WAIT_S)
-    assert nodes.count_ready_executors() == 0, "no call can run without a scheduler"
-    homes += nodes.start_cloudburst(scheduler)
-    until(lambda: nodes.count_ready_executors() == 4, WAIT_S)
+    homes = nodes.start_cloudburst(scheduler)
+    until(nodes.probe_scheduler, WAIT_S)
+    assert nodes.probe_scheduler() == 503, "no call can run without an executor"
+    homes += [home for workload in executors for home in nodes.start_cloudburst(workload)]
+    until(lambda: nodes.count_ready_executors() == 4 and nodes.probe_scheduler() == 200, WAIT_S)
 
-    # The DAG has as many functions as there are executors, and each of them adds 1 to the same key.
-    first = nodes.run_dag("first", length=4, calls=5)
+    # The DAG has four functions, and each of them adds 1 to the same key.
+    first = nodes.run_dag(calls=5)
     assert first["calls"] == 20, "concurrent calls lose no update"
-    assert {step["ip"] for step in first["steps"]} == set(ips)
+    assert [step["ip"] for step in first["steps"]] == [ips[0]] * 3 + [ips[1]]
     assert all(step["adapter"].startswith(f"{nodes.place}/pod") for step in first["steps"])
     assert first["future"].startswith("aft-future-"), "only a future with a lifetime has such a key"
     assert all((home / "built").exists() for home in homes), "other commands of the script still run"
-    until(lambda: all(nodes.report(ip) for ip in ips), WAIT_S)
-    # The first function reads the key from its sidecar. The others read the write of their own call.
-    until(lambda: "calls" in nodes.report(first["steps"][0]["ip"]), WAIT_S)
 
-    # The executors exit after delete_dag, and the script of the image starts them again.
-    until(lambda: not any(Path(f"/proc/{step['process']}").exists() for step in first["steps"]), WAIT_S)
-    second = nodes.run_dag("second", length=4, calls=1)
-    assert second["calls"] == 24
-    assert len({step["process"] for step in second["steps"]}) == 4
+    # `create` restarts Cloudburst in this way.
+    nodes.stop_cloudburst()
+    until(lambda: nodes.count_ready_executors() == 0, WAIT_S)
+    for workload in workloads:
+        nodes.start_cloudburst(workload)
+    until(lambda: nodes.count_ready_executors() == 4 and nodes.probe_scheduler() == 200, WAIT_S)
+    second = nodes.run_dag(calls=1)
+    assert (second["calls"], second["version"]) == (24, first["version"])
 
-    until(lambda: nodes.count_ready_executors() == 4, WAIT_S)
     nodes.stop_cloudburst()
     until(lambda: nodes.count_ready_executors() == 0, WAIT_S)
     for sidecar in sidecars:
@@ -277,31 +292,26 @@ def test_the_adapter_checks_options_without_cloudburst(options: str, status: int
     assert subprocess.run(command, cwd=ROOT / "python", timeout=WAIT_S, check=False).returncode == status
 
 
-@pytest.mark.parametrize(("setting", "copies"), [("1", 1), ("0", 0)])
-def test_the_log_reaches_both_the_file_and_the_container(place: Path, setting: str, copies: int) -> None:
-    """The executor has something to log, because it finds no sidecar."""
+def test_an_executor_without_a_sidecar_says_so_and_is_not_ready(place: Path) -> None:
     fill_image(place)
     (ip, _), *_ = on_this_machine(1)
-    given = {
-        "ROLE": "executor",
-        "THREAD_ID": "0",
-        "NODE": ip,
-        "SCHEDULER": ip,
-        "AFT_IPC_DIR": str(place),
-    }
-    given |= {
-        "BASH_ENV": str(place / "usr/share/aft/adapter/bash-env.sh"),
-        "ADAPTER_LOG_STDERR": setting,
-    }
-    file, line = place / "log_executor.txt", "takes no work until it has a sidecar"
+    log, ready = place / "container.log", place / "ready"
+    given = {"ROLE": "executor", "THREAD_ID": "0", "NODE": ip, "SCHED_IPS": ip}
+    given |= {"AFT_IPC_DIR": str(place), "ADAPTER_READY_FILE": str(ready)}
+    given["BASH_ENV"] = str(place / "usr/share/aft/adapter/bash-env.sh")
     command, environment = ["bash", str(FILES / "image/start.sh")], cloudburst_image(place) | given
-    how = {"stderr": subprocess.PIPE, "text": True, "start_new_session": True}
-    with subprocess.Popen(command, cwd=place, env=environment, **how) as container:
+    with (
+        log.open("w") as error,
+        subprocess.Popen(
+            command, cwd=place, env=environment, stderr=error, start_new_session=True
+        ) as pod,
+    ):
         try:
-            until(lambda: file.exists() and line in file.read_text(), WAIT_S)
+            until(lambda: "waiting for a sidecar" in log.read_text(), WAIT_S)
+            assert not ready.exists()
         finally:
-            os.killpg(container.pid, signal.SIGKILL)
-        assert container.stderr.read().count(line) == copies
+            os.killpg(pod.pid, signal.SIGKILL)
+    assert "executor of Cloudburst" in log.read_text()
 
 
 def test_the_sidecars_have_the_nodes_and_addresses_of_the_executors() -> None:
@@ -313,5 +323,3 @@ def test_the_sidecars_have_the_nodes_and_addresses_of_the_executors() -> None:
     required = pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
     selected = {"key": "role", "operator": "In", "values": ["function", "gpu"]}
     assert required["nodeSelectorTerms"] == [{"matchExpressions": [selected]}]
-    lifetime = example_settings("cloudburst")["ADAPTER_FUTURE_LIFETIME"]
-    assert f"--future-lifetime {lifetime}" in (OVERLAY / "patches/scheduler-nodes.yaml").read_text()

@@ -11,6 +11,9 @@ import os
 import re
 import sys
 
+#: "the key" in Base64.
+RECORDED_KEY = "dGhlIGtleQ=="
+
 
 def main(arguments: list[str]) -> int:
     real, calls = os.environ["FAKE_KUBECTL_REAL"], os.environ["FAKE_KUBECTL_CALLS"]
@@ -55,7 +58,9 @@ def ask(real: str, arguments: list[str], call: str) -> str:
         words = arguments[arguments.index("--") + 1 :]
         command = [files + word if word.startswith("/") else word for word in words]
     ended = subprocess.run(command, capture_output=True, text=True, check=False)
-    return json.dumps([call, ended.returncode, ended.stdout, ended.stderr.replace(files, "")]) + "\n"
+    # A recording is committed, so it must hold no private key. No daemon runs that needs the real one.
+    out = RECORDED_KEY if "get secrets aft-cluster-key --output jsonpath" in call else ended.stdout
+    return json.dumps([call, ended.returncode, out, ended.stderr.replace(files, "")]) + "\n"
 
 
 def keep_applied(directory: str, copy: str) -> None:

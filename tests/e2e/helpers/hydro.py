@@ -59,6 +59,8 @@ def daemon_set(role: str) -> Object:
 def _cloudburst(role: str, name: str, thread: int) -> Object:
     variables = {"ROLE": "scheduler" if role == "scheduler" else "executor", "THREAD_ID": str(thread)}
     variables["ROUTE_ADDR"] = "anna.example"
+    if role == "gpu":
+        variables["EXECUTOR_TYPE"] = "GPU"
     env = [{"name": variable, "value": value} for variable, value in variables.items()]
     container = {"name": name, "image": "cloudburst.example/cloudburst:1", "env": env}
     if name == "function-2":

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from control_plane import control_plane, request
 from manifests import CLUSTER, program
+from releases import extract
 
 RECORDINGS = Path(__file__).parents[1] / "deployment/recordings"
 RECORD_WITH = os.environ.get("AFT_RECORD_WITH")
@@ -80,6 +81,14 @@ class Scripts:
         if self.config:
             subprocess.run(
                 [self.real, "--namespace", "aft", *arguments], env=self.environment, check=True
+            )
+
+    def prepare_with_release(self, version: str, script: str, *arguments: str) -> None:
+        """Run a script of an earlier release on the real cluster, if there is one."""
+        if self.config:
+            tree = extract(version, self.calls.with_name(version), "cluster", "docs/configuration.md")
+            subprocess.run(
+                [tree / "cluster/scripts" / script, *arguments], env=self.environment, check=True
             )
 
     def change_node(self, name: str, status: dict[str, object]) -> None:

@@ -117,9 +117,9 @@ class Cloudburst:
                 container["env"] = [
                     *(one for one in container["env"] if one["name"] != "ROUTE_ADDR"),
                     {"name": "ROUTE_ADDR", "value": anna},
-                    {"name": "SCHEDULER", "value": self.cluster.ips["head"]},
+                    {"name": "SCHED_IPS", "value": self.cluster.ips["head"]},
+                    {"name": "MGMT_IP", "value": HUB_IP},
                     {"name": "NODE", "valueFrom": {"fieldRef": {"fieldPath": "status.hostIP"}}},
-                    {"name": "STANDIN_SCHEDULER", "value": "$(NODE)"},
                 ]
         return workload
 
@@ -156,7 +156,7 @@ class Counter:
         self._process = cluster.hub.start("counter", *command)
 
     def await_calls(self, count: int) -> set[str]:
-        """Wait for further results. Gives the addresses of the nodes that have run the last call."""
+        """Wait for further results. Gives the addresses of the nodes that have run the last half."""
         wanted = len(self._lines()) + count
 
         def has_enough() -> bool:
@@ -164,7 +164,10 @@ class Counter:
             return len(self._lines()) >= wanted
 
         eventually(has_enough, f"{count} more calls have their results")
-        return {step["ip"] for step in self._steps(self._lines()[-1])}
+        return {step["ip"] for line in self._lines()[-count // 2 :] for step in self._steps(line)}
+
+    def await_node(self, ip: str) -> None:
+        eventually(lambda: ip in self.await_calls(10), f"a call runs on {ip}")
 
     def finish(self) -> tuple[list[int], int]:
         """Gives the numbers that the calls have drawn, and the last value of the counter."""
