@@ -136,7 +136,7 @@ def _is_script_class(value: Any) -> bool:
 
 def _check_name_of(value: Any) -> None:
     """Refuse an object that pickles itself as a name in the script, which no executor has."""
-    kind = type(value)
+    kind: Any = type(value)
     if issubclass(kind, _COPIED) or kind.__reduce__ is object.__reduce__:
         return
     name = value.__reduce__() if getattr(value, "__module__", None) == SCRIPT else None
