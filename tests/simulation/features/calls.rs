@@ -62,9 +62,10 @@ fn each_fault_and_each_rule_of_calls_happens() {
 
 #[test]
 fn calls_keep_their_promises_on_stores_with_conditional_writes() {
-    use StoreKind::{DynamoDb, Embedded, Memory, Postgres, Redis, RedisCluster, S3};
+    use StoreKind::{DynamoDb, Embedded, Memory, Postgres, Redis, RedisCluster};
     assert_unbroken(&on(Memory, Feature::Calls), 2);
-    for store in [Embedded, Postgres, Redis, RedisCluster, DynamoDb, S3] {
+    // S3 has no sets, and so no catalog of DAGs.
+    for store in [Embedded, Postgres, Redis, RedisCluster, DynamoDb] {
         assert_unbroken(&on(store, Feature::Calls), 10);
     }
 }

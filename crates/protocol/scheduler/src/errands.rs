@@ -135,6 +135,10 @@ impl Errand {
         self
     }
 
+    pub(crate) fn reads_catalog(&self) -> bool {
+        matches!(self.purpose, Purpose::ReadCatalog)
+    }
+
     /// A sidecar makes the id, so that no clock of the scheduler matters, and the commit has Anna's fast ballot.
     fn lacks_id(&self) -> bool {
         self.request.once.as_ref().is_some_and(|once| once.id.is_empty())

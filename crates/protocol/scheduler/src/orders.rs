@@ -91,8 +91,11 @@ impl Orders {
         own.map(|(number, order)| (*number, &order.work))
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.open.is_empty()
+    /// The reads of the catalog never end, so they do not count.
+    pub(crate) fn is_idle(&self) -> bool {
+        let is_routine =
+            |order: &Order| matches!(&order.work, Work::Errand(errand) if errand.reads_catalog());
+        self.open.values().all(is_routine)
     }
 }
 

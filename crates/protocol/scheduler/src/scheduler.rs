@@ -235,7 +235,7 @@ impl Scheduler {
     /// Whether the scheduler keeps nothing of any call or request.
     pub fn is_idle(&self) -> bool {
         self.calls.len() + self.waiting() == 0
-            && self.orders.is_empty()
+            && self.orders.is_idle()
             && self.line.is_empty()
             && self.references.is_empty()
     }

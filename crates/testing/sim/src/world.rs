@@ -203,8 +203,8 @@ impl<'a> World<'a> {
             Some(Severity::Mild) => faults.make_mild(),
             Some(Severity::Usual) | None => {}
         }
-        // The plain keys of the store in memory take no members from commits.
-        faults.has_plain_keys &= options.feature != Some(Feature::Sets);
+        // The plain keys of the store in memory take no members from commits. The catalog of DAGs is a set, too.
+        faults.has_plain_keys &= !matches!(options.feature, Some(Feature::Sets | Feature::Calls));
         let store = match faults.has_plain_keys {
             true => MemoryStore::with_plain_keys(),
             false => MemoryStore::new(),

@@ -169,7 +169,7 @@ impl Client {
             if self.refusal_of(request) != Some(CloudburstError::NoSuchDag) {
                 return self.wait_for_answer(request).await;
             }
-            // A scheduler forgets its DAGs when it restarts.
+            // The first call of each shape finds no DAG.
             self.register_dag(scheduler, self.calls(|calls| calls.works[work].shape)).await;
         }
     }

@@ -11,7 +11,7 @@ use super::coverage::Cause;
 use super::links::{Endpoint, weight_of_order};
 use super::record::{DEADLINE, Timed, request_at};
 use crate::door::line::Ticket;
-use crate::world::World;
+use crate::world::{EPOCH_NS, World};
 
 // The event around it is boxed.
 #[allow(clippy::large_enum_variant)]
@@ -40,7 +40,11 @@ pub(super) fn address_of(scheduler: usize) -> SocketAddr {
 impl World<'_> {
     pub(super) fn start_scheduler(&mut self, number: usize) {
         let calls = &mut self.doors.calls;
-        let config = Config { deadline: DEADLINE, ..Config::default() };
+        let config = Config {
+            deadline: DEADLINE,
+            epoch: Duration::from_nanos(EPOCH_NS),
+            ..Config::default()
+        };
         let scheduler = Scheduler::new(config, self.elapsed, calls.rng.u64(..));
         calls.schedulers[number].scheduler = Some(scheduler);
         self.run_scheduler(number);
