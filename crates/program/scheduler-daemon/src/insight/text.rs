@@ -5,18 +5,22 @@ use aft_scheduler::Outcome;
 use super::facts::{CallFacts, Found};
 use super::tables::{self, Table};
 
-/// These are printable, although Rust escapes them in a literal.
-const QUOTING: [char; 3] = ['\\', '"', '\''];
-
 /// Escapes the characters that would break a line, control a terminal or hide other characters.
 pub(crate) fn printable(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
-    for piece in text.split_inclusive(QUOTING) {
-        let (plain, quoting) = piece.split_at(piece.trim_end_matches(QUOTING).len());
-        shown.extend(plain.escape_debug());
-        shown.push_str(quoting);
+    for character in text.chars() {
+        if character.is_control() || changes_layout(character) {
+            shown.extend(character.escape_default());
+        } else {
+            shown.push(character);
+        }
     }
     shown
+}
+
+/// The invisible characters that break a line or turn the direction of writing. Many scripts need their other invisible ones.
+fn changes_layout(character: char) -> bool {
+    matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 pub(crate) fn of_tables(tables: &[Table]) -> String {
