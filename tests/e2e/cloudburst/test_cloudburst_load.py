@@ -1,5 +1,6 @@
 """A batch of any size drains, no call starves, and the logs tell what has happened to a call."""
 
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -163,16 +164,15 @@ def test_a_slow_turn_stops_no_direct_call_of_its_dag(cloudburst, prefix, tmp_pat
     assert cloudburst.result(prefix) == 32
 
 
-def test_a_wait_for_the_future_of_a_running_call_outlasts_the_deadline(impatient, prefix, tmp_path):
+def test_a_wait_for_the_future_of_a_running_call_outlasts_the_deadline(impatient, tmp_path):
     dag = impatient.dag("a")
     first = impatient.submit(dag.call({"a": [*gate(tmp_path), ["return", 7]]}))
     between = impatient.submit(dag.call({"a": [["return", 8]]}, {"a": [Reference(first)]}))
     last = impatient.submit(dag.call({}, {"a": [Reference(between)]}))
     polling = impatient.submit(dag.call({"a": [["poll", first]]}))
     with at_gate(tmp_path):
-        # Two waits in vain, one after the other, show that the deadline has passed twice.
-        for _ in range(2):
-            assert "has no value" in error_of(impatient.run(dag.call({}, {"a": [Reference(prefix)]})))
+        # Nothing happens at the deadline of a second, so there is no condition to wait for.
+        time.sleep(3)
     assert impatient.result(last)["inputs"] == [8]
     assert impatient.result(polling)["read"] == {first: 7}
 

@@ -67,7 +67,7 @@ impl Scheduler {
         match (decided, first.encoded.clone()) {
             (Ok(entry), Some(encoded)) => {
                 let written = vec![change(key_of(&entry.release), encoded, None)];
-                self.submit_for_change(Errand::put(
+                self.submit_with_deadline(Errand::put(
                     written,
                     Purpose::StoreRelease(Box::new(entry)),
                 ));
@@ -152,11 +152,7 @@ impl Scheduler {
         let members = vec![entry.encode()];
         let merge = Merge { key: CATALOG_KEY.to_owned(), members, ..Merge::default() };
         let purpose = Purpose::AddEntry(Box::new(entry));
-        self.submit_for_change(Errand::step(step::Step::Merge(merge), purpose));
-    }
-
-    fn submit_for_change(&mut self, errand: Errand) {
-        self.errands.submit(errand.until(Some(self.now + self.config.deadline)));
+        self.submit_with_deadline(Errand::step(step::Step::Merge(merge), purpose));
     }
 
     pub(crate) fn end_entry_write(

@@ -173,7 +173,7 @@ impl Scheduler {
             directory.reads_begun += 1;
             directory.read_at = self.now;
             let errand = Errand::get(vec![CATALOG_KEY.to_owned()], Purpose::ReadCatalog);
-            self.errands.submit(errand.until(Some(self.now + self.config.deadline)));
+            self.submit_with_deadline(errand);
         }
     }
 

@@ -195,6 +195,11 @@ impl Errands {
 }
 
 impl Scheduler {
+    /// Submits an errand that fails at the deadline, because its client can be told so.
+    pub(crate) fn submit_with_deadline(&mut self, errand: Errand) {
+        self.errands.submit(errand.until(Some(self.now + self.config.deadline)));
+    }
+
     pub(crate) fn dispatch_errands(&mut self) {
         while self.errands.sent < SENT_MAX
             && !self.errands.waiting.is_empty()

@@ -26,7 +26,7 @@ impl Scheduler {
 
     fn fetch(&mut self, keys: Vec<String>, fetch: Fetch) {
         let errand = Errand::get(keys, Purpose::FetchRelease(Box::new(fetch)));
-        self.errands.submit(errand.until(Some(self.now + self.config.deadline)));
+        self.submit_with_deadline(errand);
     }
 
     pub(crate) fn continue_fetch(

@@ -93,7 +93,7 @@ impl Scheduler {
         }
         let [key, _] = function_keys(&function.name);
         let written = vec![change(key, function.body.clone(), None)];
-        self.errands.submit(Errand::put(written, Purpose::StoreFunction(request, function)));
+        self.submit_with_deadline(Errand::put(written, Purpose::StoreFunction(request, function)));
     }
 
     /// Lists a function once it is stored, so that each listed function can be loaded.
@@ -110,7 +110,7 @@ impl Scheduler {
         let [key, _] = function_keys(INDEX);
         let merge = Merge { key, members: vec![member.into()], ..Merge::default() };
         let purpose = Purpose::IndexFunction(request);
-        self.errands.submit(Errand::step(step::Step::Merge(merge), purpose));
+        self.submit_with_deadline(Errand::step(step::Step::Merge(merge), purpose));
     }
 
     pub(crate) fn end_registration(
@@ -121,7 +121,10 @@ impl Scheduler {
         match stored {
             Ok(_) => self.acknowledge(request, String::new()),
             Err(failure) => {
-                let why = format!("the store refuses the function: {:?}", failure.detail);
+                let why = format!(
+                    "the function may not be registered, so try again: {:?}",
+                    failure.detail
+                );
                 self.refuse(request, CloudburstError::Execution, why);
             }
         }
@@ -158,7 +161,7 @@ impl Scheduler {
         }
         let keys =
             dag.functions.iter().flat_map(|function| function_keys(&function.name)).collect();
-        self.errands.submit(Errand::get(keys, Purpose::LoadDag(request, Box::new(dag))));
+        self.submit_with_deadline(Errand::get(keys, Purpose::LoadDag(request, Box::new(dag))));
     }
 
     /// A DAG keeps the code that its functions have now, so that no call mixes two registrations.
