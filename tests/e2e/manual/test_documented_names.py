@@ -162,7 +162,7 @@ def test_each_port_is_a_port_of_the_code() -> None:
     for role in ("sidecar", "manager", "lb"):
         known |= documented_ports(role) | documented_ports(role, plain=True)
     known |= ports_in(help_of("sidecar") + help_of("anna-server") + sources("python/aft/dag/worker.py"))
-    known |= OTHER_PORTS | {COMMANDS_PORT}
+    known |= ports_in(help_of("scheduler")) | OTHER_PORTS | {COMMANDS_PORT}
     named = {(page, port) for page in TEXTS for port in ports_in((ROOT / page).read_text())}
     assert sorted((page, port) for page, port in named if port not in known) == []
 
