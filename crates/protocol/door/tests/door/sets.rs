@@ -55,8 +55,8 @@ fn within(begun: &TransactResponse, step: Step) -> TransactRequest {
 /// The members that the last step has read.
 fn shown(response: &TransactResponse) -> Vec<Bytes> {
     assert_eq!(response.error, None);
-    let value = response.results.last().unwrap().entries[0].value.clone();
-    sets::members_in(value.unwrap_or_default()).unwrap().into_iter().collect()
+    let value = response.results.last().expect("a step").entries[0].value.clone();
+    sets::members_in(value.unwrap_or_default()).expect("a set").into_iter().collect()
 }
 
 fn members(driver: &mut Driver) -> Vec<Bytes> {
@@ -73,7 +73,7 @@ fn stored(driver: &mut Driver) -> Vec<Bytes> {
 /// Asserts that the store has the segments that the head names, and no others.
 fn assert_tidy(driver: &mut Driver) {
     let values = stored(driver);
-    let head = sets::SetRecord::parse(values[0].clone()).unwrap();
+    let head = sets::SetRecord::parse(values[0].clone()).expect("a head");
     assert_eq!(values.len(), 1 + head.segments.len());
 }
 
