@@ -135,6 +135,36 @@ pub struct DirectResponse {
     #[prost(string, tag = "2000")]
     pub call_id: ::prost::alloc::string::String,
 }
+/// The value of a future. Cloudburst's client reads it as a Value, which after a failure is its error tuple.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CallResult {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub body: ::prost::bytes::Bytes,
+    #[prost(enumeration = "Encoding", tag = "2")]
+    pub encoding: i32,
+    /// Unset if the call has succeeded.
+    #[prost(message, optional, tag = "2100")]
+    pub fault: ::core::option::Option<Fault>,
+}
+/// Why a caller has no result.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Fault {
+    #[prost(enumeration = "FaultKind", tag = "1")]
+    pub kind: i32,
+    /// As in the error tuple, without `ERROR: `.
+    #[prost(string, tag = "2")]
+    pub text: ::prost::alloc::string::String,
+    /// These three are only set with FAULT_KIND_RAISED.
+    #[prost(string, tag = "3")]
+    pub function: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub class_name: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub traceback: ::prost::alloc::string::String,
+    /// The fault is that of a continuation, so the DAGs before it have taken effect.
+    #[prost(bool, tag = "6")]
+    pub is_continuation: bool,
+}
 /// How a value is serialized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -206,6 +236,57 @@ impl CloudburstError {
             "CLOUDBURST_ERROR_NO_SUCH_DAG" => Some(Self::NoSuchDag),
             "CLOUDBURST_ERROR_NO_RESOURCES" => Some(Self::NoResources),
             "CLOUDBURST_ERROR_DAG_ALREADY_EXISTS" => Some(Self::DagAlreadyExists),
+            _ => None,
+        }
+    }
+}
+/// All kinds but the last two say that the call has had no effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum FaultKind {
+    Other = 0,
+    /// A function has raised an exception.
+    Raised = 1,
+    /// The call has lost its keys to other transactions until the deadline.
+    Conflict = 2,
+    Cancelled = 3,
+    /// A call with other arguments has taken effect under the `client_id`.
+    IdReused = 4,
+    /// The scheduler is stopping, or has had no executor or no store. The same call may succeed later, or at another scheduler.
+    Unavailable = 5,
+    /// The call may have taken effect.
+    InDoubt = 6,
+    /// The call has taken effect, and there is no way to its result.
+    ResultLost = 7,
+}
+impl FaultKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Other => "FAULT_KIND_OTHER",
+            Self::Raised => "FAULT_KIND_RAISED",
+            Self::Conflict => "FAULT_KIND_CONFLICT",
+            Self::Cancelled => "FAULT_KIND_CANCELLED",
+            Self::IdReused => "FAULT_KIND_ID_REUSED",
+            Self::Unavailable => "FAULT_KIND_UNAVAILABLE",
+            Self::InDoubt => "FAULT_KIND_IN_DOUBT",
+            Self::ResultLost => "FAULT_KIND_RESULT_LOST",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "FAULT_KIND_OTHER" => Some(Self::Other),
+            "FAULT_KIND_RAISED" => Some(Self::Raised),
+            "FAULT_KIND_CONFLICT" => Some(Self::Conflict),
+            "FAULT_KIND_CANCELLED" => Some(Self::Cancelled),
+            "FAULT_KIND_ID_REUSED" => Some(Self::IdReused),
+            "FAULT_KIND_UNAVAILABLE" => Some(Self::Unavailable),
+            "FAULT_KIND_IN_DOUBT" => Some(Self::InDoubt),
+            "FAULT_KIND_RESULT_LOST" => Some(Self::ResultLost),
             _ => None,
         }
     }
@@ -508,7 +589,7 @@ pub struct ToSidecar {
     /// The number of the order. A Commit and a release have that of their Run. A scheduler counts from a random number.
     #[prost(uint64, tag = "2")]
     pub order: u64,
-    #[prost(oneof = "to_sidecar::Message", tags = "3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "to_sidecar::Message", tags = "3, 4, 5, 6, 7, 8, 9")]
     pub message: ::core::option::Option<to_sidecar::Message>,
 }
 /// Nested message and enum types in `ToSidecar`.
@@ -530,6 +611,8 @@ pub mod to_sidecar {
         Needs(super::Needs),
         #[prost(message, tag = "8")]
         Mail(super::Mail),
+        #[prost(message, tag = "9")]
+        Conclude(super::Conclusion),
     }
 }
 /// What a scheduler needs of each sidecar. It is sent once a second, and after each change.
@@ -571,9 +654,12 @@ pub struct Run {
     pub after: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
     #[prost(bool, tag = "5")]
     pub fresh: bool,
-    /// The transaction id of a call with a `client_id`.
+    /// The transaction id of a call that has a `client_id` or is stored.
     #[prost(string, tag = "6")]
     pub id: ::prost::alloc::string::String,
+    /// As in aft.v1.Once: the id does not come from a `client_id`.
+    #[prost(bool, tag = "13")]
+    pub is_generated: bool,
     /// The name of the step if other functions may run in parallel.
     #[prost(string, tag = "7")]
     pub branch: ::prost::alloc::string::String,
@@ -608,6 +694,33 @@ pub struct Commit {
     pub written: ::prost::alloc::vec::Vec<u64>,
     #[prost(uint64, tag = "5")]
     pub arrived_ms: u64,
+    /// Only for a stored call.
+    #[prost(message, optional, tag = "6")]
+    pub premise: ::core::option::Option<Premise>,
+}
+/// What must be in the store for a commit. The sidecar reads it after the attempt has begun, and outside of the attempt. If a key has
+/// another version, the commit fails with PRECONDITION_FAILED and the reason `premise`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Premise {
+    #[prost(string, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// One for each key. 0 if the key must have no value.
+    #[prost(fixed64, repeated, tag = "2")]
+    pub versions: ::prost::alloc::vec::Vec<u64>,
+    /// These two are as in aft.v1.TransactRequest.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub after: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bool, tag = "4")]
+    pub fresh: bool,
+}
+/// A commit that follows no function, such as that of an error. The sidecar replies with `response`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Conclusion {
+    /// The transaction id, which the scheduler has generated.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub commit: ::core::option::Option<Commit>,
 }
 /// A message of a sidecar to a scheduler.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -629,7 +742,7 @@ pub mod to_scheduler {
         Status(super::Status),
         #[prost(message, tag = "4")]
         Done(super::Done),
-        /// To a Commit, or to an `ask`.
+        /// To a Commit, a Conclusion or an `ask`.
         #[prost(message, tag = "5")]
         Response(::aft_api::v1::TransactResponse),
         #[prost(message, tag = "6")]
@@ -789,13 +902,22 @@ impl Handover {
     }
 }
 /// A request on the scheduler's port 5012. Port 5001 takes it, too, as a Registration, because a load balancer in front of the
-/// schedulers forwards only Cloudburst's ports. Each command gets a CommandReply within about a second.
+/// schedulers forwards only Cloudburst's ports. Each command gets one CommandReply within about a second, so a longer silence means
+/// that the scheduler is dead or paused. A DEALER socket may have many commands in progress: the frames in front of the empty one
+/// come back with the reply. It must read its replies, because the scheduler drops those beyond 1,000 that it cannot send.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Command {
-    /// A random name of a `deploy`, a `rollback` or a `put`, of 16 bytes. While the reply is PENDING, the client sends `follow` with it.
+    /// A random name of 16 bytes. `versions`, `calls`, `wait`, `drain`, `finish` and `ping` need none, and are repeated while they are
+    /// PENDING, as is `future`. While any other command is PENDING, the client sends `follow` with its ticket to the same scheduler.
+    ///
+    /// A command with a ticket that the scheduler knows is taken for `follow`, so a further attempt needs a new ticket. After its
+    /// command has ended, a ticket is known for 10 s, and for 10 minutes after a change of DAGs, unless memory is short.
     #[prost(bytes = "bytes", tag = "1")]
     pub ticket: ::prost::bytes::Bytes,
-    #[prost(oneof = "command::Command", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(
+        oneof = "command::Command",
+        tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23"
+    )]
     pub command: ::core::option::Option<command::Command>,
 }
 /// Nested message and enum types in `Command`.
@@ -826,21 +948,56 @@ pub mod command {
         /// Takes no new call for 5 s. PENDING until there is no unfinished call.
         #[prost(message, tag = "10")]
         Finish(super::Finish),
-        #[prost(message, tag = "11")]
-        Put(super::Put),
+        /// DONE at once, or FAILED with UNAVAILABLE if the scheduler is stopping. A call that gets no reply is in doubt, so a client
+        /// sends this first to a scheduler that may be dead, paused or stopping.
+        #[prost(message, tag = "12")]
+        Ping(::aft_api::v1::Mark),
+        /// A direct call. DONE with `call_id` and `result` when it has ended, also with a fault. It has no `response_address`.
+        #[prost(message, tag = "13")]
+        Invoke(super::DagCall),
+        /// A call with a future. DONE with `call_id` when it is stored. It has no `response_address`.
+        #[prost(message, tag = "14")]
+        CallDag(super::DagCall),
+        /// The same for a single function.
+        #[prost(message, tag = "15")]
+        CallFunction(super::FunctionCall),
+        /// Waits for the call with this `call_id`, at any scheduler. DONE with `result` as soon as the call has ended, and UNKNOWN if
+        /// the future has expired or has never existed.
+        #[prost(string, tag = "16")]
+        Future(::prost::alloc::string::String),
+        /// Reads these keys atomically. DONE with `entries`.
+        #[prost(message, tag = "17")]
+        Read(super::Names),
+        /// DONE with `next_id`.
+        #[prost(message, tag = "18")]
+        NewId(::aft_api::v1::Mark),
+        /// DONE with `next_id` when a read finds the values.
+        #[prost(message, tag = "19")]
+        Write(super::Write),
+        #[prost(message, tag = "20")]
+        Register(super::Function),
+        #[prost(message, tag = "21")]
+        RegisterDag(super::Dag),
+        /// The name of the DAG.
+        #[prost(string, tag = "22")]
+        DeleteDag(::prost::alloc::string::String),
+        /// DONE with the `names` of the registered functions that begin with this text.
+        #[prost(string, tag = "23")]
+        List(::prost::alloc::string::String),
     }
 }
-/// The adapter's `put_object`. It is DONE when `get_object` finds the value, and a failure has its cause.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Put {
+/// Puts and deletes keys, and adds to sets, in one commit.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Write {
+    /// The commit takes effect once under this id, at whichever schedulers it arrives. It is the `next_id` of a reply, and should be
+    /// used within 20 s. Without an id, a write that is in doubt must not be repeated.
     #[prost(string, tag = "1")]
-    pub key: ::prost::alloc::string::String,
-    /// A serialized Value. Unset for a set.
-    #[prost(bytes = "bytes", optional, tag = "2")]
-    pub value: ::core::option::Option<::prost::bytes::Bytes>,
-    /// The serialized Values that are added to the set under the key.
-    #[prost(bytes = "bytes", repeated, tag = "3")]
-    pub members: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    pub id: ::prost::alloc::string::String,
+    /// Each value is a serialized Value, as is each member of a set.
+    #[prost(message, repeated, tag = "2")]
+    pub changes: ::prost::alloc::vec::Vec<::aft_api::v1::Change>,
+    #[prost(message, repeated, tag = "3")]
+    pub merges: ::prost::alloc::vec::Vec<::aft_api::v1::Merge>,
 }
 /// A Command on port 5001. Cloudburst's own clients send a Function there, which never has this field.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -864,7 +1021,7 @@ pub struct Follow {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Finish {}
 /// The numbers of the fields differ from those of GenericResponse, so that the reply of Cloudburst's own scheduler has no state.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CommandReply {
     #[prost(enumeration = "CommandState", tag = "2000")]
     pub state: i32,
@@ -877,6 +1034,26 @@ pub struct CommandReply {
     /// After `deploy` or `rollback`: the number of the current version.
     #[prost(uint32, tag = "2003")]
     pub version: u32,
+    /// Set whenever the state is FAILED, and has no text of its own. UNAVAILABLE says that the command has had no effect, and may be
+    /// sent again after a pause, or to another scheduler. That is also the reply when a full scheduler has had no room for a second.
+    #[prost(message, optional, tag = "2004")]
+    pub fault: ::core::option::Option<Fault>,
+    /// With FAILED: the number that Cloudburst's client would get, if there is one.
+    #[prost(enumeration = "CloudburstError", tag = "2005")]
+    pub error: i32,
+    /// The id of a call. It is the key of its future, if it has one.
+    #[prost(string, tag = "2006")]
+    pub call_id: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2007")]
+    pub result: ::core::option::Option<CallResult>,
+    /// One for each key, in their order. The value of a set has a `lattice`, and is Anna's SetValue.
+    #[prost(message, repeated, tag = "2008")]
+    pub entries: ::prost::alloc::vec::Vec<::aft_api::v1::Entry>,
+    /// The id for the client's next Write. After a write, it may be empty.
+    #[prost(string, tag = "2009")]
+    pub next_id: ::prost::alloc::string::String,
+    #[prost(string, repeated, tag = "2010")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The DAGs of an application, with their code. They become current together. The store has this message, of at most 32 MiB.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -946,7 +1123,7 @@ pub enum CommandState {
     Done = 1,
     Failed = 2,
     Pending = 3,
-    /// To `follow`: the scheduler does not know the ticket, for example because it has restarted.
+    /// To `follow`: the scheduler does not know the ticket, for example because it has restarted. The command may have taken effect.
     Unknown = 4,
 }
 impl CommandState {
