@@ -54,6 +54,13 @@ def test_a_scheduler_gets_its_file_and_each_of_its_options(run):
     }
 
 
+def test_a_scheduler_gets_the_options_of_http_with_absolute_paths(run, tmp_path):
+    files = "tls-cert", "tls-key", "tls-client-ca", "tokens"
+    as_they_are = ["--http=127.0.0.1:5080", "--insecure-listen", "--calls-in-memory"]
+    words = run(" ".join(["scheduler conf.yml", *as_they_are, *(f"--{name} {name}" for name in files)]))
+    assert set(words) >= {*as_they_are, *(f"--{name}={tmp_path / name}" for name in files)}
+
+
 @pytest.mark.parametrize("option", ["", "--clients-use-anna"])
 def test_clients_go_to_the_files_anna_only_on_request(run, option):
     words = run(f"scheduler conf.yml {option}")

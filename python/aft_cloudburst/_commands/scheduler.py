@@ -11,7 +11,11 @@ from typing import List
 from .._runner.configuration import BadConfiguration, SchedulerSettings, load_scheduler
 
 #: The options that have the same name and the same values in ``aft scheduler``.
-_PASSED_ON = "admin", "backlog_calls", "backlog_mib", "bind", "client_id"
+_PASSED_ON = (
+    *("admin", "backlog_calls", "backlog_mib", "bind", "client_id"),
+    *("http", "tls_cert", "tls_client_ca", "tls_key", "tokens"),
+)
+_SWITCHES = "calls_in_memory", "insecure_listen"
 _DURATIONS = "deadline", "future_lifetime"
 _DURATION_MIN_S = 0.001
 
@@ -25,7 +29,7 @@ def serve(options: argparse.Namespace) -> None:
     settings = load_scheduler(options.conf)
     flags = [*_addresses(settings, options), f"--policy={settings.policy}", *_options(options)]
     flags.append(f"--cluster-key={_cluster_key(options)}")
-    binary = _binary()
+    binary = find_binary()
     try:
         os.execvp(binary, [binary, "scheduler", *flags])
     except OSError as error:
@@ -51,12 +55,17 @@ def _addresses(settings: SchedulerSettings, options: argparse.Namespace) -> List
 
 def _options(options: argparse.Namespace) -> List[str]:
     flags = [f"--place={place}" for place in options.place]
+    flags += [_flag(name) for name in _SWITCHES if getattr(options, name)]
     for name in (*_PASSED_ON, *_DURATIONS):
         value = getattr(options, name)
         if value is not None:
             value = max(value, _DURATION_MIN_S) if name in _DURATIONS else value
-            flags.append(f"--{name.replace('_', '-')}={value}")
+            flags.append(f"{_flag(name)}={value}")
     return flags
+
+
+def _flag(name: str) -> str:
+    return f"--{name.replace('_', '-')}"
 
 
 def _cluster_key(options: argparse.Namespace) -> str:
@@ -69,7 +78,8 @@ def _cluster_key(options: argparse.Namespace) -> str:
     return path
 
 
-def _binary() -> str:
+def find_binary() -> str:
+    """Give the path of ``aft``, or raise ``CannotStart``."""
     # A service often runs the Python of a virtual environment without having that on its PATH.
     folders = [sysconfig.get_path("scripts"), os.path.dirname(sys.executable), *os.get_exec_path()]
     binary = os.environ.get("AFT_BIN") or shutil.which("aft", path=os.pathsep.join(folders))

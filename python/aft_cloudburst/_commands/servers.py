@@ -124,7 +124,7 @@ def _add_executor_options(group: Any) -> List[argparse.Action]:
 
 
 def _add_scheduler_options(group: Any) -> List[argparse.Action]:
-    return [*_add_options_of_network(group), *_add_options_of_calls(group)]
+    return [*_add_options_of_network(group), *_add_options_of_http(group), *_add_options_of_calls(group)]
 
 
 def _add_options_of_network(group: Any) -> List[argparse.Action]:
@@ -157,8 +157,42 @@ def _add_options_of_network(group: Any) -> List[argparse.Action]:
     ]
 
 
+def _add_options_of_http(group: Any) -> List[argparse.Action]:
+    files = {
+        "--tls-cert": "the scheduler's certificate for TLS on --http, in PEM format",
+        "--tls-key": "the private key of --tls-cert, in PEM format",
+        "--tls-client-ca": "certificate authorities; each client then needs a certificate from one",
+        "--tokens": "a TOML file of tokens (see `aft token`); each request then needs one of them",
+    }
+    return [
+        group.add_argument(
+            "--http",
+            metavar="IP:PORT",
+            type=arguments.address,
+            help="take calls over HTTP with JSON; an address beyond loopback needs TLS, and "
+            "--tls-client-ca or --tokens (default: off)",
+        ),
+        *(
+            group.add_argument(flag, metavar="FILE", type=arguments.absolute_path, help=text)
+            for flag, text in files.items()
+        ),
+        group.add_argument(
+            "--insecure-listen",
+            action="store_true",
+            help="serve other machines and users on --http without TLS, or without certificates and "
+            "tokens",
+        ),
+    ]
+
+
 def _add_options_of_calls(group: Any) -> List[argparse.Action]:
     return [
+        group.add_argument(
+            "--calls-in-memory",
+            action="store_true",
+            help="do not store the calls that have a future, which is faster; they are then lost when "
+            "the scheduler dies",
+        ),
         group.add_argument(
             "--place",
             metavar="FUNCTION=IP",
