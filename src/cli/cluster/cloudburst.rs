@@ -10,8 +10,7 @@ use serde_json::json;
 
 use super::check::{Installation, RELEASE};
 use super::state::{Cluster, Member};
-use super::store::StoreKind;
-use super::{Failure, Result, network, process};
+use super::{Failure, Result, adapter_options, network, process};
 
 /// Number of executors on each node, unless the user chooses one.
 pub(super) const EXECUTORS: u8 = 2;
@@ -19,10 +18,10 @@ pub(super) const EXECUTORS: u8 = 2;
 pub(super) const ROUTING_THREADS: &str = "4";
 /// JSON is YAML, too.
 const CONFIGURATION_FILE: &str = "conf.yml";
-const OWN_OPTIONS: [&str; 5] = ["--admin", "--bind", "--cluster-key", "--ipc-dir", "--serve-anna"];
-const CLIENTS_USE_ANNA: &str = "--clients-use-anna";
 /// The port of the scheduler's page and metrics. Each cluster's scheduler has an address of its own.
 const ADMIN_PORT: u16 = 5013;
+/// The port for calls over HTTP, unless the user chooses an address.
+const HTTP_PORT: u16 = 5080;
 
 /// The Cloudburst of a cluster.
 #[derive(Serialize, Deserialize)]
@@ -36,26 +35,6 @@ pub(super) struct Cloudburst {
     /// The release of `aft` that has checked the installation, and whose processes run.
     #[serde(default)]
     release: String,
-}
-
-/// Refuses the options of the adapter that the cluster has to choose itself.
-pub(super) fn check_options(options: &[String]) -> Result<()> {
-    let names = options.iter().filter_map(|option| option.split('=').next());
-    // The adapter takes each abbreviation of a name.
-    for name in names.filter(|name| name.len() > "--".len()) {
-        if let Some(own) = OWN_OPTIONS.iter().find(|own| own.starts_with(name)) {
-            return Err(Failure(format!("aft cluster sets the adapter's option {own} itself")));
-        }
-    }
-    Ok(())
-}
-
-/// Refuses to send clients to an Anna that the cluster does not have.
-pub(super) fn check_store(options: &[String], store: StoreKind) -> Result<()> {
-    if store != StoreKind::Anna && options.iter().any(|option| option == CLIENTS_USE_ANNA) {
-        return Err(Failure(format!("{CLIENTS_USE_ANNA} needs a cluster whose store is Anna")));
-    }
-    Ok(())
 }
 
 /// Makes a cluster with Cloudburst fit to start processes of this release, whichever release has created it.
@@ -105,6 +84,22 @@ impl Cloudburst {
         format!("{}:{ADMIN_PORT}", cluster.ip(Member::Scheduler))
     }
 
+    /// The address at which the scheduler takes calls over HTTP.
+    fn http(&self, cluster: &Cluster) -> String {
+        let usual = || format!("{}:{HTTP_PORT}", cluster.ip(Member::Scheduler));
+        adapter_options::value_of(&self.options, "--http").map_or_else(usual, str::to_owned)
+    }
+
+    pub(super) fn http_url(&self, cluster: &Cluster) -> String {
+        let has_tls = adapter_options::contains(&self.options, "--tls-cert");
+        format!("{}://{}", if has_tls { "https" } else { "http" }, self.http(cluster))
+    }
+
+    /// Whether unfinished calls outlive the scheduler.
+    pub(super) fn stores_calls(&self) -> bool {
+        !adapter_options::contains(&self.options, "--calls-in-memory")
+    }
+
     /// Writes the configuration of the scheduler or an executor, and returns the command that starts it.
     pub(super) fn command(&self, cluster: &Cluster, member: Member) -> Result<Command> {
         let place = cluster.place(member);
@@ -122,6 +117,7 @@ impl Cloudburst {
             configuration["scheduler"] =
                 json!({ "routing_address": routing, "policy": "locality" });
             command.args(["scheduler", CONFIGURATION_FILE, "--admin", &Self::admin(cluster)]);
+            command.args(["--http", &self.http(cluster)]);
             command.arg("--cluster-key").arg(cluster.key_file());
             command.env("AFT_BIN", network::this_program()?);
         }

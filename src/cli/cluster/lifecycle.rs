@@ -117,26 +117,32 @@ fn end_processes(cluster: &Cluster, number: u8) -> Result<()> {
 
 /// Ends all processes in order, and waits until the disk has the data.
 pub(super) fn stop(cluster: &mut Cluster) -> Result<()> {
-    // Only the scheduler knows the calls that wait, so they would be lost.
+    // SIGTERM alone would leave a backlog until the next start, while its callers wait.
     if let Some(cloudburst) = &cluster.state.cloudburst
         && cluster.running(Member::Scheduler).is_some()
         && let Err(why) = cloudburst.finish_calls(cluster)
     {
-        output::print_error(format_args!(
-            "{why}; the cluster stops anyway, so these calls are lost"
-        ));
+        let consequence = if cloudburst.stores_calls() {
+            "the calls that have a future continue after aft cluster up"
+        } else {
+            "--calls-in-memory keeps no call for the next start"
+        };
+        output::print_error(format_args!("{why}; the cluster stops anyway, and {consequence}"));
     }
     end_in_order(cluster)?;
     cluster.state.draining.clear();
     cluster.remember_stop()
 }
 
+/// Ends the scheduler with SIGTERM, on which it answers its direct calls, and finishes or hands over the others.
+pub(super) fn stop_scheduler(cluster: &Cluster) -> Result<()> {
+    cluster.running(Member::Scheduler).map_or(Ok(()), Process::stop)
+}
+
 fn end_in_order(cluster: &Cluster) -> Result<()> {
-    let is_cloudburst =
-        |member: &Member| matches!(member, Member::Scheduler | Member::Executor { .. });
-    // The scheduler goes first, so that it takes no further call.
-    kill(cluster, cluster.scheduler())?;
-    kill(cluster, cluster.members().filter(is_cloudburst))?;
+    // The scheduler goes first, because it needs the executors and the sidecars for its last calls.
+    stop_scheduler(cluster)?;
+    kill(cluster, cluster.members().filter(|member| matches!(member, Member::Executor { .. })))?;
     cluster.unknown_processes().try_for_each(Process::stop)?;
     cluster.members().filter_map(|member| cluster.running(member)).try_for_each(Process::stop)
 }

@@ -3,9 +3,10 @@
 //! The processes outlive the command. `state.rs` remembers them in a directory, `process.rs` starts and ends one, and
 //! `lifecycle.rs` does so for nodes. `up.rs` makes a cluster, `network.rs` gives it addresses, `store.rs` chooses its
 //! store unless that is the user's (`external_store.rs`), `logs.rs` limits its logs, and `status.rs` shows it.
-//! `check.rs` examines the Python of Cloudburst's executors, `cloudburst.rs` runs them and the scheduler, and `calls.rs`
-//! asks that scheduler.
+//! `check.rs` examines the Python of Cloudburst's executors, `cloudburst.rs` runs them and the scheduler with the
+//! user's options (`adapter_options.rs`), and `calls.rs` asks that scheduler.
 
+mod adapter_options;
 mod calls;
 mod check;
 mod cloudburst;
@@ -84,7 +85,7 @@ enum Action {
     Env,
     /// Kill a node and its executors, or the scheduler, with SIGKILL
     Kill(TargetArg),
-    /// Start a node and its executors again, or the scheduler. A running node is drained first
+    /// Start a node and its executors again, or the scheduler. What still runs may first finish its work
     Restart(TargetArg),
     /// Add a node with the next number, and wait until it serves
     Add,
@@ -256,7 +257,8 @@ fn restart(mut cluster: Cluster, number: u8) -> Result<Cluster> {
 
 fn restart_scheduler(mut cluster: Cluster) -> Result<Cluster> {
     cloudburst::prepare(&mut cluster)?;
-    lifecycle::kill(&cluster, [scheduler_of(&cluster)?])?;
+    scheduler_of(&cluster)?;
+    lifecycle::stop_scheduler(&cluster)?;
     let serving: Vec<u8> = cluster.serving_nodes().collect();
     lifecycle::start(&mut cluster, &serving)?;
     Ok(cluster)

@@ -39,7 +39,9 @@ struct CloudburstStatus {
     anna: Option<String>,
     /// The URL of the scheduler's page. Its metrics are at `/metrics`.
     page: String,
-    /// The Python expression with which a client connects.
+    /// The URL for calls over HTTP.
+    http: String,
+    /// The Python expression with which Cloudburst's own client connects.
     connection: String,
     python: PathBuf,
     python_path: String,
@@ -136,6 +138,7 @@ fn of_cloudburst(cluster: &Cluster, cloudburst: &Cloudburst) -> CloudburstStatus
         scheduler,
         anna: (cluster.store_kind() == StoreKind::Anna).then(|| cluster.ip(Member::Store)),
         page: format!("http://{}/", Cloudburst::admin(cluster)),
+        http: cloudburst.http_url(cluster),
         python: cloudburst.installation.python.clone(),
         python_path: python_path.to_string_lossy().into_owned(),
         processes: members.map(|member| of_process(cluster, member)).collect(),
@@ -174,6 +177,7 @@ pub(super) fn exports(cluster: &Cluster) -> String {
         // An empty value would only take away the path that the user has set since.
         ("PYTHONPATH", Some(status.python_path).filter(|path| !path.is_empty())),
         ("CLOUDBURST_SCHEDULER", Some(status.scheduler)),
+        ("CLOUDBURST_HTTP", Some(status.http)),
         ("CLOUDBURST_ANNA", status.anna),
     ];
     let line = |(name, value): (&str, Option<String>)| Some(dev::export(name, &value?) + "\n");
@@ -187,16 +191,20 @@ pub(super) fn how_to_connect(cluster: &Cluster) -> String {
         return format!("To use node {}:\n{exports}", first_node(cluster));
     };
     let status = of_cloudburst(cluster, cloudburst);
-    let client = match cloudburst.installation.checkout {
-        Some(_) => status.python.display().to_string(),
-        None => "a Python that can import Cloudburst's client".to_owned(),
-    };
-    format!(
+    let mut text = format!(
         "To use the cluster, set these variables, which aft cluster env prints again:\n{exports}\n\
-         Then connect in {client}:\nimport aft_cloudburst\nfrom cloudburst.client.client import CloudburstConnection\n\
-         connection = {}\n",
-        status.connection,
-    )
+         Then connect in {}:\nimport aft_cloudburst\nclient = aft_cloudburst.Client(\"{}\")\n",
+        status.python.display(),
+        status.scheduler,
+    );
+    if cloudburst.installation.checkout.is_some() {
+        text += &format!(
+            "\nOr with Cloudburst's own client:\nimport aft_cloudburst\n\
+             from cloudburst.client.client import CloudburstConnection\nconnection = {}\n",
+            status.connection,
+        );
+    }
+    text
 }
 
 impl Status {
@@ -207,6 +215,7 @@ impl Status {
             text.push('\n');
             text += &table(PROCESS_HEADINGS, cloudburst.processes.iter().map(ProcessStatus::cells));
             if !self.is_stopped {
+                text += &format!("The scheduler takes calls over HTTP at {}\n", cloudburst.http);
                 text += &format!("The scheduler shows its calls at {}\n", cloudburst.page);
             }
         }

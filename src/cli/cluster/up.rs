@@ -11,7 +11,7 @@ use super::network::{self, Network};
 use super::process::Process;
 use super::state::{Cluster, Directory, Member, State};
 use super::store::{Redis, StoreArg, StoreKind};
-use super::{Failure, NODES_MAX, Result, lifecycle};
+use super::{Failure, NODES_MAX, Result, adapter_options, lifecycle};
 use crate::cli::output;
 
 /// The most executors on each node.
@@ -49,12 +49,12 @@ pub(super) struct UpArgs {
     /// Offset of the TCP ports of the nodes. Each node has an IP address of its own
     #[arg(long, env = "AFT_CLUSTER_OFFSET", value_name = "N", default_value_t = 20_000)]
     port_offset: u16,
-    /// Also run a scheduler for Cloudburst's clients, and executors on each node. They need no checkout
+    /// Also run a scheduler, and executors for Python functions on each node. They need no checkout of Cloudburst
     ///
     /// The executors need a Python with protobuf, pyzmq and cloudpickle. With a checkout of Cloudburst, which may be
     /// the working directory, the command also checks what Cloudburst's own client needs, and aft cluster env prints
     /// that client's PYTHONPATH. Nothing starts if a part is missing. Without --store, the store is Anna with all
-    /// isolation levels. All processes listen only on loopback. See docs/cloudburst.md.
+    /// isolation levels. The scheduler also takes calls over HTTP. All processes listen only on loopback. See docs/cloudburst.md.
     #[arg(long, value_name = "CHECKOUT", help_heading = "Cloudburst")]
     cloudburst: Option<Option<PathBuf>>,
     /// The Python of the executors, which has the libraries of your functions [default: python3]
@@ -100,9 +100,9 @@ impl UpArgs {
         } else if self.anna_isolation.is_some() && self.wants_other_store_than_anna() {
             "Redis and PostgreSQL have all levels, and take no --anna-isolation"
         } else {
-            cloudburst::check_options(&self.adapter_options)?;
+            adapter_options::refuse_own(&self.adapter_options)?;
             let store = self.store_kind().unwrap_or(StoreKind::Anna);
-            return cloudburst::check_store(&self.adapter_options, store);
+            return adapter_options::check_store(&self.adapter_options, store);
         };
         Err(Failure(why.to_owned()))
     }
@@ -130,7 +130,8 @@ impl UpArgs {
         };
         let installation = Installation::check(checkout.as_deref(), self.python.as_deref())?;
         let executors = self.executors.unwrap_or(cloudburst::EXECUTORS);
-        Ok(Some(Cloudburst::new(installation, executors, self.adapter_options.clone())))
+        let options = adapter_options::with_absolute_paths(&self.adapter_options);
+        Ok(Some(Cloudburst::new(installation, executors, options)))
     }
 
     /// How a running cluster differs from these options, in a way that only a new cluster can change.
@@ -283,12 +284,13 @@ fn update_adapter_options(cluster: &mut Cluster, options: &[String]) -> Result<(
         .members()
         .filter(|member| matches!(member, Member::Scheduler | Member::Executor { .. }))
         .any(|member| cluster.running(member).is_some());
-    cloudburst::check_store(options, cluster.store_kind())?;
+    adapter_options::check_store(options, cluster.store_kind())?;
     let cloudburst = cluster.state.cloudburst.as_mut().ok_or_else(needs_cloudburst)?;
+    let options = adapter_options::with_absolute_paths(options);
     if cloudburst.options != options && is_in_use {
         return Err(needs_stop("other options of the adapter"));
     }
-    cloudburst.options = options.to_vec();
+    cloudburst.options = options;
     Ok(())
 }
 
