@@ -41,7 +41,13 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 /// The records and the scheduler's messages are no part of a service, so reflection does not show them.
 fn generate_records(proto: &Path, out_dir: &Path) -> Result<(), Box<dyn Error>> {
-    let names = ["aft/records.proto", "aft/token.proto", "aft/calls.proto", "aft/commands.proto"];
+    let names = [
+        "aft/records.proto",
+        "aft/token.proto",
+        "aft/calls.proto",
+        "aft/commands.proto",
+        "aft/journal.proto",
+    ];
     let files = names.map(|name| proto.join(name));
     let descriptors = protox::compile(files, [proto])?;
     tonic_prost_build::configure()

@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 #[allow(missing_docs, clippy::all)]
 mod generated {
-    //! `scripts/generators/generate-grpc` makes this code from `calls.proto`, `cloudburst.proto` and `commands.proto` in `proto/aft`.
+    //! `scripts/generators/generate-grpc` makes this code from the files of this package in `proto/aft`.
     include!("generated/aft.calls.rs");
 }
 
@@ -26,6 +26,9 @@ pub const RELEASE_BYTES_MAX: usize = 32 << 20;
 pub const LINK_KIND: u8 = 16;
 /// The largest message on such a link, in bytes. It leaves room below the link's own limit.
 pub const LINK_BYTES_MAX: usize = 500 << 20;
+
+/// The reason of a failure if the [`Premise`] of a commit does not hold.
+pub const BROKEN_PREMISE: &str = "premise";
 
 /// A scheduler keeps the session token of a commit for this time.
 pub const SESSION_KEPT: Duration = Duration::from_secs(10);

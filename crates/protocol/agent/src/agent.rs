@@ -152,6 +152,9 @@ impl<R> Agent<R> {
         match message.message {
             Some(to_sidecar::Message::Run(run)) => self.take_run(order, run),
             Some(to_sidecar::Message::Commit(commit)) => self.take_commit(order, commit),
+            Some(to_sidecar::Message::Conclude(conclusion)) => {
+                self.take_conclusion(order, conclusion)
+            }
             Some(to_sidecar::Message::Release(_)) => {
                 self.drop_run(order, "the scheduler no longer needs this run")
             }

@@ -25,6 +25,7 @@ mod mail;
 mod needs;
 mod outside;
 mod polling;
+mod premises;
 mod processes;
 mod runs;
 mod schedulers;

@@ -5,16 +5,18 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use aft_api::ErrorCode;
-use aft_api::v1::{Failure, Retry, State, TransactRequest, TransactResponse};
+use aft_api::v1::{Failure, Isolation, Retry, State, TransactRequest, TransactResponse};
 use aft_calls::done::Ending;
 use aft_calls::executor_reply::Reply;
 use aft_calls::{
-    Commit, Done, Finished, LINK_BYTES_MAX, Report, Task, key_digest, report, to_scheduler,
+    Commit, Conclusion, Done, Finished, LINK_BYTES_MAX, Premise, Report, Task, key_digest, report,
+    to_scheduler,
 };
 use prost::Message;
 
 use crate::accesses::AccessId;
 use crate::agent::{Agent, Asker, OrderId};
+use crate::premises;
 use crate::transaction::{Reads, Transaction, Writes, abort_of, steps_of};
 
 /// How long an attempt waits for the order to commit. Until then, it keeps a question for its outcome from being answered.
@@ -36,13 +38,15 @@ enum Operation {
     },
     /// Reads a polled key outside of the transaction.
     Look(String),
-    /// Keeps the attempt of a long function from expiring.
+    /// Begins the attempt of a conclusion, or keeps that of a long function from expiring.
     Renew,
     /// `finished` has what the executor has reported.
     Finish {
         writes: Writes,
         finished: Finished,
     },
+    /// Precedes the commit of a stored call.
+    Verify(Premise),
     Commit(Option<Commit>),
 }
 
@@ -69,6 +73,18 @@ pub(crate) struct Run {
 }
 
 impl Run {
+    fn new(ordered: aft_calls::Run, now: Duration) -> Self {
+        Self {
+            executor: ordered.executor,
+            transaction: Transaction::new(ordered),
+            phase: Phase::Working,
+            operations: VecDeque::new(),
+            active_at: now,
+            has_side_effects: false,
+            took: Duration::ZERO,
+        }
+    }
+
     /// The request for the first operation. `None` if that needs none.
     fn request(&mut self) -> Option<TransactRequest> {
         let transaction = &mut self.transaction;
@@ -87,6 +103,7 @@ impl Run {
                 })
             }
             Operation::Finish { writes, .. } => transaction.finish(std::mem::take(writes)),
+            Operation::Verify(premise) => Some(premises::request_for(premise)),
             Operation::Commit(order) => Some(transaction.commit(order.take()?)),
         }
     }
@@ -110,15 +127,7 @@ impl<R> Agent<R> {
         }
         let task = ordered.task.take().unwrap_or_default();
         let executor = ordered.executor;
-        let run = Run {
-            executor,
-            transaction: Transaction::new(ordered),
-            phase: Phase::Working,
-            operations: VecDeque::new(),
-            active_at: self.now,
-            has_side_effects: false,
-            took: Duration::ZERO,
-        };
+        let run = Run::new(ordered, self.now);
         let is_join = run.transaction.is_join();
         self.runs.insert(order, run);
         self.check_soon();
@@ -171,15 +180,9 @@ impl<R> Agent<R> {
             Some(_) if self.schedulers.is_reserved(self.now, order.scheduler, &commit) => {
                 let why =
                     "an older call of another scheduler has reserved a key that this call writes";
-                let failure = retryable(ErrorCode::Conflict, "reserved", why);
-                let response = TransactResponse { state: State::Aborted.into(), ..failure.into() };
-                self.send(order, to_scheduler::Message::Response(response));
-                self.drop_run(order, "");
+                self.refuse_commit(order, retryable(ErrorCode::Conflict, "reserved", why));
             }
-            Some(run) => {
-                run.phase = Phase::Committing;
-                self.operate(order, Operation::Commit(Some(commit)));
-            }
+            Some(_) => self.begin_commit(order, commit),
             // The agent keeps nothing of a run that is over, so it cannot say that this one has not committed.
             None => {
                 let why = "the sidecar no longer holds the attempt";
@@ -187,6 +190,42 @@ impl<R> Agent<R> {
                 self.send(order, to_scheduler::Message::Response(failure.into()));
             }
         }
+    }
+
+    /// Takes a commit that follows no function.
+    pub(crate) fn take_conclusion(&mut self, order: OrderId, conclusion: Conclusion) {
+        if self.runs.contains_key(&order) {
+            return;
+        }
+        let ordered = aft_calls::Run {
+            id: conclusion.id,
+            is_generated: true,
+            isolation: Some(Isolation::ReadAtomic.into()),
+            ..aft_calls::Run::default()
+        };
+        self.runs.insert(order, Run::new(ordered, self.now));
+        self.operate(order, Operation::Renew);
+        self.begin_commit(order, conclusion.commit.unwrap_or_default());
+    }
+
+    fn begin_commit(&mut self, order: OrderId, mut commit: Commit) {
+        let Some(run) = self.runs.get_mut(&order) else { return };
+        run.phase = Phase::Committing;
+        if let Some(premise) = commit.premise.take() {
+            self.operate(order, Operation::Verify(premise));
+        }
+        self.operate(order, Operation::Commit(Some(commit)));
+    }
+
+    fn refuse_commit(&mut self, order: OrderId, failure: Failure) {
+        let response = TransactResponse { state: State::Aborted.into(), ..failure.into() };
+        self.end_commit(order, response);
+    }
+
+    fn end_commit(&mut self, order: OrderId, mut response: TransactResponse) {
+        response.results.clear();
+        self.send(order, to_scheduler::Message::Response(response));
+        self.drop_run(order, "");
     }
 
     fn operate(&mut self, order: OrderId, operation: Operation) {
@@ -216,17 +255,19 @@ impl<R> Agent<R> {
             }
             return;
         };
-        // A look is no part of the attempt, and after a failure the next one serves as well.
-        if matches!(run.operations.front(), Some(Operation::Look(_))) {
+        // These reads are no parts of the attempt.
+        if matches!(run.operations.front(), Some(Operation::Look(_) | Operation::Verify(_))) {
             return self.complete(order, response);
         }
         run.transaction.note(&response);
-        let is_stopped = response.error.is_some() || response.replayed;
-        // The function may catch the exception of a failed get, but its attempt is over all the same.
-        if is_stopped && run.phase != Phase::Committing {
-            return self.end_run(order, Ending::Stopped(response));
+        if response.error.is_none() && !response.replayed {
+            self.complete(order, response);
+        } else if run.phase == Phase::Committing {
+            self.end_commit(order, response);
+        } else {
+            // The function may catch the exception of a failed get, but its attempt is over all the same.
+            self.end_run(order, Ending::Stopped(response));
         }
-        self.complete(order, response);
     }
 
     /// Ends the first operation of a run, and begins the next one.
@@ -248,6 +289,7 @@ impl<R> Agent<R> {
                 }
                 self.answer(id, Reply::Read(read));
             }
+            // After a failure, the next look serves as well.
             Some(Operation::Look(key)) => {
                 let mut entries = response.results.iter().flat_map(|result| &result.entries);
                 let is_found = entries.any(|entry| entry.value.is_some());
@@ -256,11 +298,12 @@ impl<R> Agent<R> {
             Some(Operation::Finish { finished, .. }) => {
                 self.finish(order, Finished { token: response.next_token, ..finished })
             }
-            Some(Operation::Commit(_)) => {
-                response.results.clear();
-                self.send(order, to_scheduler::Message::Response(response));
-                self.drop_run(order, "");
+            Some(Operation::Verify(premise)) => {
+                if let Err(failure) = premises::check(&premise, response) {
+                    self.refuse_commit(order, failure);
+                }
             }
+            Some(Operation::Commit(_)) => self.end_commit(order, response),
             Some(Operation::Renew) | None => {}
         }
         self.ask_door(order);

@@ -184,6 +184,7 @@ impl Transaction {
             request.begin = Some(Begin::default());
             request.once = (!run.id.is_empty()).then(|| Once {
                 id: run.id.clone(),
+                is_generated: run.is_generated,
                 fingerprint: self.fingerprint.clone(),
                 ..Once::default()
             });

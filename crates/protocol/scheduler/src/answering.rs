@@ -1,13 +1,18 @@
 //! Gives a call its one answer, and forgets the call.
 
-use aft_api::v1::{Change, Entry, Failure, TransactResponse};
-use aft_calls::{CloudburstError, DirectResponse, GenericResponse, Raised, Value, key_digest};
+use aft_api::v1::{Change, Failure, TransactResponse};
+use aft_calls::{
+    CallResult, CloudburstError, DirectResponse, Fault, FaultKind, GenericResponse, Raised,
+    StoredCall, Value, key_digest,
+};
 use aft_core::abbreviated;
 use bytes::Bytes;
 use prost::Message;
 
 use crate::call::{Call, CallNumber, CallState, Caller};
+use crate::continuations::next_stage;
 use crate::errands::{Errand, Purpose, change, entries_of, first_entry};
+use crate::intake::not_run;
 use crate::scheduler::{Output, Reply, Scheduler};
 use crate::views::{CallError, Fate, Outcome};
 
@@ -16,10 +21,10 @@ const PICKLE_START: &[u8] = b"\x80\x03X";
 const ERROR_PREFIX: &str = "ERROR: ";
 const TEXT_CHARACTERS_MAX: usize = 2_000;
 
-/// How a call has ended.
+/// How the stage of a call has ended.
 pub(crate) enum Answer {
-    /// With this result. If the call has a future, its commit has written that.
-    Committed(Value),
+    /// The call's own commit has written the future or the record of the `next` stage, if there is any, with this timestamp.
+    Committed { result: Value, next: Option<Box<StoredCall>>, version_ns: u64 },
     /// An earlier call has committed this result under the same id.
     Replayed(Value),
     /// The call has had no effect.
@@ -28,47 +33,85 @@ pub(crate) enum Answer {
     Raised(Box<CallError>),
     /// The same, because of an operator.
     Cancelled,
-    /// The outcome of its commit is unknown.
-    InDoubt(String),
-    /// Its id has committed, and there is no way to the result.
-    ResultLost(String),
+    /// Any other failure.
+    Failed(FaultKind, String),
 }
 
-impl Answer {
-    fn outcome(&self) -> Outcome {
-        match self {
-            Self::Committed(_) | Self::Replayed(_) => Outcome::Succeeded,
-            Self::Error(_) | Self::Raised(_) => Outcome::Failed,
-            Self::Cancelled => Outcome::Cancelled,
-            Self::InDoubt(_) | Self::ResultLost(_) => Outcome::Unknown,
-        }
+/// What follows a stage.
+pub(crate) enum Ending {
+    Result(Value),
+    Fault(Fault),
+    Continuation(Box<StoredCall>),
+}
+
+impl Ending {
+    pub(crate) fn of_success(result: Value, next: Option<Box<StoredCall>>) -> Self {
+        next.map_or(Self::Result(result), Self::Continuation)
     }
 
-    /// Programs match the words that say whether a call has taken effect.
-    fn into_result(self) -> Result<Value, Box<CallError>> {
-        let text = match self {
-            Self::Committed(value) | Self::Replayed(value) => return Ok(value),
-            Self::Raised(error) => return Err(error),
-            Self::Error(why) => format!("{why:.TEXT_CHARACTERS_MAX$}"),
-            Self::Cancelled => "the call was cancelled".to_owned(),
-            Self::InDoubt(why) => {
-                format!("{why:.TEXT_CHARACTERS_MAX$}; the call may have taken effect")
-            }
-            Self::ResultLost(why) => format!(
-                "a call with this client_id has taken effect, but {why:.TEXT_CHARACTERS_MAX$}"
-            ),
+    /// What the caller gets. `None` for a continuation.
+    pub(crate) fn result(&self) -> Option<CallResult> {
+        let (value, fault) = match self {
+            Self::Result(value) => (value.clone(), None),
+            Self::Fault(fault) => (error_tuple(&fault.text), Some(fault.clone())),
+            Self::Continuation(_) => return None,
         };
-        Err(Box::new(CallError { text, ..CallError::default() }))
+        Some(CallResult { body: value.body, encoding: value.encoding, fault })
     }
 
-    /// The answer of a call whose id is known to have committed. An ordinary error would say that it has had no effect.
-    fn after_commit(self) -> Self {
-        let lost = |why: &str| Self::ResultLost(format!("the result cannot be fetched: {why}"));
-        match self {
-            Self::Error(why) => lost(&why),
-            Self::Raised(error) => lost(&error.text),
-            other => other,
+    /// What a stored future says.
+    pub(crate) fn in_future(stored: Bytes) -> Self {
+        match result_in(stored) {
+            CallResult { fault: Some(fault), .. } => Self::Fault(fault),
+            CallResult { body, encoding, .. } => Self::Result(Value { body, encoding }),
         }
+    }
+
+    fn outcome(&self) -> Outcome {
+        let Self::Fault(fault) = self else { return Outcome::Succeeded };
+        match fault.kind() {
+            FaultKind::Cancelled => Outcome::Cancelled,
+            FaultKind::InDoubt | FaultKind::ResultLost => Outcome::Unknown,
+            _ => Outcome::Failed,
+        }
+    }
+}
+
+/// The value of a future. One that 0.9.0 has stored has its error only as a tuple.
+pub(crate) fn result_in(stored: Bytes) -> CallResult {
+    let mut result = CallResult::decode(stored).unwrap_or_default();
+    if result.fault.is_none() {
+        result.fault = error_text_of(&result.body).map(|text| fault(FaultKind::Other, text));
+    }
+    result
+}
+
+/// Programs match the words that say whether a call has taken effect.
+pub(crate) fn fault(kind: FaultKind, why: &str) -> Fault {
+    let why = format!("{why:.TEXT_CHARACTERS_MAX$}");
+    let text = match kind {
+        FaultKind::InDoubt => format!("{why}; the call may have taken effect"),
+        FaultKind::ResultLost => format!("a call with this client_id has taken effect, but {why}"),
+        _ => why,
+    };
+    Fault { kind: kind.into(), text, ..Fault::default() }
+}
+
+fn fault_of_exception(error: CallError) -> Fault {
+    let CallError { text, function, class_name, traceback } = error;
+    let kind = if class_name.is_empty() { FaultKind::Other } else { FaultKind::Raised };
+    Fault { kind: kind.into(), text, function, class_name, traceback, is_continuation: false }
+}
+
+impl Call {
+    fn ending_with(&self, mut failure: Fault) -> Ending {
+        use FaultKind::{Cancelled, IdReused, InDoubt, ResultLost};
+        // An ordinary error would say that an id which is known to have committed has had no effect.
+        let is_ordinary = !matches!(failure.kind(), Cancelled | IdReused | InDoubt | ResultLost);
+        if self.retries.has_committed && is_ordinary {
+            failure = fault(ResultLost, &format!("the result cannot be fetched: {}", failure.text));
+        }
+        Ending::Fault(Fault { is_continuation: self.stage > 0, ..failure })
     }
 }
 
@@ -85,65 +128,118 @@ impl CallError {
 
 impl Scheduler {
     pub(crate) fn answer(&mut self, number: CallNumber, answer: Answer) {
-        self.end_wait_for_key(number, matches!(answer, Answer::Committed(_)));
+        self.end_wait_for_key(number, matches!(answer, Answer::Committed { .. }));
         self.stop(number, CallState::Answering);
-        let next = self.line.leave(number, None);
-        self.start_each(next);
-        let Some(call) = self.calls.get_mut(number) else { return };
-        let answer = if call.retries.has_committed { answer.after_commit() } else { answer };
-        let is_stored = matches!(answer, Answer::Committed(_));
-        let outcome = answer.outcome();
-        let result = answer.into_result();
-        let attempts = std::mem::take(&mut call.attempts);
-        let fate = Fate::Ended { at: self.now, outcome, error: result.as_ref().err().cloned() };
-        self.outputs.push_back(Output::Ended(Box::new(call.story(attempts, fate))));
-        let value = match result {
-            Ok(result) if call.continuation.is_some() => {
-                return self.begin_continuation(number, result);
+        self.give_up_keys(number);
+        let Some(call) = self.calls.get(number) else { return };
+        let ending = match answer {
+            Answer::Committed { result, next, version_ns } => {
+                return self.end_stage(number, Ending::of_success(result, next), version_ns);
             }
-            Ok(result) => result,
-            Err(error) => {
-                log_failure(call, &error.text);
-                error_tuple(&error.text)
+            Answer::Replayed(result) => {
+                let next = next_stage(call, &result, &self.directory, &self.config);
+                Ending::of_success(result, next)
             }
+            Answer::Error(why) => call.ending_with(fault(FaultKind::Other, &why)),
+            Answer::Raised(error) => call.ending_with(fault_of_exception(*error)),
+            Answer::Cancelled => {
+                call.ending_with(fault(FaultKind::Cancelled, "the call was cancelled"))
+            }
+            Answer::Failed(kind, why) => call.ending_with(fault(kind, &why)),
         };
-        call.is_answered = true;
-        if call.is_direct() {
-            return self.respond(number, value);
+        match ending {
+            Ending::Result(result) if !call.output_key().is_empty() => {
+                let keys = vec![call.output_key().to_owned()];
+                let purpose = Purpose::CheckOutput { call: number, result };
+                self.errands.submit(Errand::get(keys, purpose));
+            }
+            ending => self.store_ending(number, ending, Vec::new()),
         }
-        let value = Bytes::from(value.encode_to_vec());
-        let (key, purpose) = match outcome {
-            _ if is_stored => return self.resolve_future(number, Some(value)),
-            // The call's own commit may have written the future, and no error replaces a result.
-            Outcome::Unknown => {
-                (call.id.as_str(), Purpose::CheckFuture { call: number, error: value })
-            }
-            Outcome::Succeeded if !call.output_key().is_empty() => {
-                (call.output_key(), Purpose::CheckOutput { call: number, result: value })
-            }
-            _ => return self.write_future(number, value, Vec::new()),
-        };
-        self.errands.submit(Errand::get(vec![key.to_owned()], purpose));
     }
 
     /// A replay fills an output key that has no value. Any value there is as new as its result, or newer.
     pub(crate) fn end_output_check(
         &mut self,
         number: CallNumber,
-        result: Bytes,
+        result: Value,
         read: Result<TransactResponse, Failure>,
     ) {
         let Some(call) = self.calls.get(number) else { return };
         let is_empty = read.is_ok() && first_entry(read).is_none();
-        let output = is_empty.then(|| change(call.output_key().to_owned(), result.clone(), None));
-        self.write_future(number, result, output.into_iter().collect());
+        let output = || change(call.output_key().to_owned(), result.encode_to_vec().into(), None);
+        let changes = is_empty.then(output).into_iter().collect();
+        self.store_ending(number, Ending::Result(result), changes);
     }
 
-    fn respond(&mut self, number: CallNumber, value: Value) {
+    /// Takes an ending that no commit has written, and further changes that belong to it.
+    fn store_ending(&mut self, number: CallNumber, ending: Ending, changes: Vec<Change>) {
+        let Some(call) = self.calls.get(number) else { return };
+        if call.record.is_some() {
+            return self.conclude(number, ending, changes);
+        }
+        let Some(result) = ending.result().filter(|_| !call.is_direct()) else {
+            return self.end_stage(number, ending, 0);
+        };
+        let value = Bytes::from(result.encode_to_vec());
+        let keys = vec![call.id.clone()];
+        self.tell_story(number, &ending);
+        if ending.outcome() == Outcome::Unknown {
+            // The call's own commit may have written the future, and no error replaces a result.
+            let purpose = Purpose::CheckFuture { call: number, error: value };
+            self.errands.submit(Errand::get(keys, purpose));
+        } else {
+            self.write_future(number, value, changes);
+        }
+    }
+
+    /// Takes an ending that is final, and needs no further write. `version_ns` is that of a continuation's record.
+    pub(crate) fn end_stage(&mut self, number: CallNumber, ending: Ending, version_ns: u64) {
+        self.tell_story(number, &ending);
+        let result = ending.result();
+        let Some(call) = self.calls.get_mut(number) else { return };
+        if let Ending::Continuation(next) = ending {
+            call.arrived_at = self.now;
+            if let Some(record) = &mut call.record {
+                record.replace(version_ns);
+            }
+            self.enter_stage(number, *next);
+        } else if call.is_direct() {
+            self.respond(number, result.unwrap_or_default());
+        } else {
+            self.resolve_future(number, result);
+        }
+    }
+
+    /// Tells operators how a stage has ended, and lets the duplicates of the call run.
+    fn tell_story(&mut self, number: CallNumber, ending: &Ending) {
+        let next = self.line.leave(number, None);
+        self.start_each(next);
+        let Some(call) = self.calls.get_mut(number) else { return };
+        call.is_answered = !matches!(ending, Ending::Continuation(_));
+        let error = match ending {
+            Ending::Fault(Fault { text, function, class_name, traceback, .. }) => {
+                log_failure(call, text);
+                let [text, function, class_name, traceback] =
+                    [text, function, class_name, traceback].map(String::clone);
+                Some(Box::new(CallError { text, function, class_name, traceback }))
+            }
+            _ => None,
+        };
+        let attempts = std::mem::take(&mut call.attempts);
+        let story =
+            call.story(attempts, Fate::Ended { at: self.now, outcome: ending.outcome(), error });
+        self.note_for_cancellation(number, Some(&story));
+        self.outputs.push_back(Output::Ended(Box::new(story)));
+    }
+
+    fn respond(&mut self, number: CallNumber, result: CallResult) {
         let Some(call) = self.calls.remove(number) else { return };
         let Caller::Direct { request, address } = call.caller else { return };
-        let response =
-            DirectResponse { body: value.body, encoding: value.encoding, call_id: call.id.clone() };
+        let Some(address) = address else {
+            return self.reply(request, Reply::Result { call_id: call.id, result });
+        };
+        let CallResult { body, encoding, .. } = result;
+        let response = DirectResponse { body, encoding, call_id: call.id.clone() };
         self.outputs.push_back(Output::Respond { address, response });
         // Cloudburst's client waits for this without a limit, and then only a second for the response.
         self.acknowledge(request, call.id);
@@ -156,17 +252,16 @@ impl Scheduler {
         read: Result<TransactResponse, Failure>,
     ) {
         match read.map(|response| entries_of(response).next().and_then(|entry| entry.value)) {
-            Ok(Some(result)) => self.resolve_future(number, Some(result)),
+            Ok(Some(result)) => self.resolve_future(number, Some(result_in(result))),
             Ok(None) => self.write_future(number, error, Vec::new()),
             Err(failure) => self.end_future_write(number, error, Err(failure)),
         }
     }
 
-    /// Writes a future that no commit has written, together with further changes.
+    /// Writes the future of a call without a record, together with further changes.
     fn write_future(&mut self, number: CallNumber, value: Bytes, mut changes: Vec<Change>) {
         let Some(call) = self.calls.get(number) else { return };
-        let Caller::Future { lifetime, .. } = call.caller else { return };
-        changes.push(change(call.id.clone(), value.clone(), lifetime));
+        changes.push(change(call.id.clone(), value.clone(), call.lifetime()));
         self.errands.submit(Errand::put(changes, Purpose::WriteFuture { call: number, value }));
     }
 
@@ -184,22 +279,36 @@ impl Scheduler {
                 failure.detail
             );
         }
-        self.resolve_future(number, written.ok().map(|_| value));
+        self.resolve_future(number, written.ok().map(|_| result_in(value)));
     }
 
-    /// Forgets a call whose future is in the store, and answers the gets that wait for it.
-    fn resolve_future(&mut self, number: CallNumber, value: Option<Bytes>) {
+    /// Gives the caller its future, unless it has that already.
+    pub(crate) fn acknowledge_call(&mut self, number: CallNumber) {
+        if let Some(Call { id, caller: Caller::Future { unacknowledged, .. }, .. }) =
+            self.calls.get_mut(number)
+            && let Some(request) = unacknowledged.take()
+        {
+            let id = id.clone();
+            self.acknowledge(request, id);
+        }
+    }
+
+    /// Forgets a call whose future is in the store. `None` if the store has refused it.
+    fn resolve_future(&mut self, number: CallNumber, result: Option<CallResult>) {
+        if result.is_some() {
+            self.acknowledge_call(number);
+        }
+        self.close_record(number);
         let Some(call) = self.calls.remove(number) else { return };
-        let Call { id: key, caller: Caller::Future { waiters, .. }, .. } = *call else {
+        let Call { id, caller: Caller::Future { waiters, unacknowledged, .. }, .. } = *call else {
             return;
         };
-        self.wake_for_key(key_digest(&key));
-        let entry = value.map(|value| Entry { key, value: Some(value), ..Entry::default() });
-        for (request, timer) in waiters {
-            self.timers.cancel(timer);
-            self.waiters -= 1;
-            self.reply(request, Reply::Entry(entry.clone()));
+        if let Some(request) = unacknowledged {
+            let why = not_run("the store refuses its future");
+            self.refuse(request, CloudburstError::Execution, why);
         }
+        self.wake_for_key(key_digest(&id));
+        self.answer_waiters(waiters, &id, result.as_ref());
     }
 }
 

@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use aft_calls::FaultKind;
+
 use crate::answering::Answer;
 use crate::call::{CallNumber, CallState};
 use crate::dag::{Dag, Step};
@@ -55,8 +57,7 @@ impl Queues {
 
 impl Scheduler {
     pub(crate) fn enter_backlog(&mut self, number: CallNumber, end: End) {
-        // A cancelled call may have left a timer.
-        let Some(call) = self.calls.get(number).filter(|call| !call.is_answered) else { return };
+        let Some(call) = self.calls.get(number) else { return };
         let lane = &mut self.backlog.lanes[call.lane as usize];
         let queue = if call.is_direct() { &mut lane.direct } else { &mut lane.futures };
         match end {
@@ -64,6 +65,13 @@ impl Scheduler {
             End::Back => queue.push_back(number),
         }
         self.calls.set_state(number, CallState::Backlog);
+    }
+
+    /// Lets a call go on after a pause. One that has been cancelled meanwhile has left its timer behind.
+    pub(crate) fn end_pause(&mut self, number: CallNumber, end: End) {
+        if self.calls.get(number).is_some_and(|call| matches!(call.state, CallState::Pausing)) {
+            self.enter_backlog(number, end);
+        }
     }
 
     pub(crate) fn lane_of(&self, dag: &Dag) -> Lane {
@@ -84,7 +92,7 @@ impl Scheduler {
     fn admit_from(&mut self, lane: Lane) {
         let active_max = ACTIVE_PER_EXECUTOR * self.cluster.executors();
         // An outage of the store must not start the deadlines of a whole batch.
-        let takes_futures = self.cluster.has_ready_executor();
+        let takes_futures = self.cluster.has_ready_executor() && !self.hands_over_futures();
         while self.calls.active(lane) < active_max
             && let Some(number) = self.backlog.lanes[lane as usize].pop(takes_futures)
         {
@@ -120,13 +128,13 @@ impl Scheduler {
         if self.now < self.cluster.had_executors_at() + deadline {
             return;
         }
-        let overdue = self.calls.direct().filter(|(_, call)| {
-            let is_ending = matches!(call.state, CallState::Committing(_) | CallState::Answering);
-            !is_ending && self.now >= call.arrived_at + deadline
-        });
+        let overdue = self
+            .calls
+            .direct()
+            .filter(|(_, call)| !call.is_ending() && self.now >= call.arrived_at + deadline);
         for number in overdue.map(|(number, _)| number).collect::<Vec<_>>() {
             let why = format!("gave up after {deadline:?}, because the scheduler has no executor");
-            self.answer(number, Answer::Error(why));
+            self.answer(number, Answer::Failed(FaultKind::Unavailable, why));
         }
         for lane in &mut self.backlog.lanes {
             lane.direct.retain(|number| self.calls.get(*number).is_some());

@@ -5,18 +5,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aft_api::v1::Once;
-use aft_calls::{Arguments, Value, key_digest};
+use aft_calls::{Arguments, StoredCall, Value, key_digest};
 use aft_core::Map;
-use aft_core::timers::TimerId;
 use bytes::Bytes;
 
 use crate::attempt::Attempt;
 use crate::backlog::Lane;
 use crate::dag::{Dag, Plan};
 use crate::line::Keys;
+use crate::names::stage_id;
+use crate::record::Record;
 use crate::retries::Retries;
 use crate::scheduler::RequestId;
 use crate::views::AttemptStory;
+use crate::waiting::Waiter;
 
 /// Numbers the calls in the order of their arrival, so the older of two calls has the lower number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -27,14 +29,16 @@ pub(crate) enum Caller {
     Direct {
         /// Is acknowledged after the response.
         request: RequestId,
-        address: String,
+        /// `None` if the result is the reply to the request.
+        address: Option<String>,
     },
     Future {
         /// A further key that the commit gives the result. Empty for none.
         output_key: String,
         lifetime: Option<Duration>,
-        /// The gets that wait for the future.
-        waiters: Vec<(RequestId, TimerId)>,
+        /// The request of the call, until the store has its record or its future.
+        unacknowledged: Option<RequestId>,
+        waiters: Vec<Waiter>,
     },
 }
 
@@ -43,11 +47,15 @@ pub(crate) struct OrderedCommit {
     /// The transaction id in use.
     pub(crate) id: String,
     pub(crate) result: Value,
+    /// The continuation, which the commit stores if the call is stored.
+    pub(crate) next: Option<Box<StoredCall>>,
     pub(crate) keys: Keys,
 }
 
 /// ALGORITHM.md has the diagram.
 pub(crate) enum CallState {
+    /// Waits for its DAG to be read from the store.
+    Loading,
     Backlog,
     /// Waits for the end of its backoff, or for a reference.
     Pausing,
@@ -84,8 +92,11 @@ pub(crate) struct Call {
     pub(crate) continuation: Option<Bytes>,
     /// The result of the DAG before, while the continuation waits for its own DAG.
     pub(crate) carried: Option<Box<Value>>,
-    pub(crate) is_continuation: bool,
-    /// An operator has cancelled the call while it was committing.
+    /// 0 for the DAG that was called, and one more for each continuation.
+    pub(crate) stage: u32,
+    /// `None` unless the call is stored.
+    pub(crate) record: Option<Box<Record>>,
+    /// An operator has cancelled the call, which ends it unless a commit is faster.
     pub(crate) is_cancelled: bool,
     /// The call has ended, and only its future remains to be written.
     pub(crate) is_answered: bool,
@@ -100,6 +111,31 @@ pub(crate) struct Call {
 }
 
 impl Call {
+    /// A call that has yet to enter its stage.
+    pub(crate) fn new(id: String, caller: Caller, dag: Arc<Dag>, now: Duration) -> Self {
+        Self {
+            id,
+            dag,
+            lane: Lane::Anywhere,
+            version: None,
+            arguments: BTreeMap::new(),
+            caller,
+            once: None,
+            client_id: String::new(),
+            continuation: None,
+            carried: None,
+            stage: 0,
+            record: None,
+            is_cancelled: false,
+            is_answered: false,
+            attempts: Vec::new(),
+            bytes: 0,
+            arrived_at: now,
+            retries: Retries::default(),
+            state: CallState::Answering,
+        }
+    }
+
     pub(crate) fn is_direct(&self) -> bool {
         matches!(self.caller, Caller::Direct { .. })
     }
@@ -121,6 +157,20 @@ impl Call {
         Some(self.output_key()).filter(|key| !key.is_empty()).map(key_digest)
     }
 
+    /// The lifetime of the future. `None` for no limit.
+    pub(crate) fn lifetime(&self) -> Option<Duration> {
+        match self.caller {
+            Caller::Future { lifetime, .. } => lifetime,
+            Caller::Direct { .. } => None,
+        }
+    }
+
+    /// The id under which the functions run. `None` if the last sidecar makes one.
+    pub(crate) fn transaction_id(&self) -> Option<String> {
+        let of_stage = || self.record.as_ref().map(|_| stage_id(&self.id, self.stage));
+        self.once.as_ref().map(|once| once.id.clone()).or_else(of_stage)
+    }
+
     /// Whether the commit of this DAG writes the future, and the output key.
     pub(crate) fn writes_future(&self) -> bool {
         !self.is_direct() && self.continuation.is_none()
@@ -139,7 +189,7 @@ impl Call {
 
     /// Whether the call needs a commit even if no function writes.
     pub(crate) fn stores_result(&self) -> bool {
-        self.writes_future() || self.once.is_some()
+        self.writes_future() || self.once.is_some() || self.record.is_some()
     }
 
     pub(crate) fn attempt(&mut self) -> Option<&mut Attempt> {
@@ -226,9 +276,13 @@ impl Calls {
     }
 
     /// In any order.
+    pub(crate) fn all(&self) -> impl Iterator<Item = (CallNumber, &Call)> {
+        self.by_number.iter().map(|(number, call)| (*number, call.as_ref()))
+    }
+
+    /// In any order.
     pub(crate) fn unfinished(&self) -> impl Iterator<Item = (CallNumber, &Call)> {
-        let all = self.by_number.iter().map(|(number, call)| (*number, call.as_ref()));
-        all.filter(|(_, call)| !call.is_answered)
+        self.all().filter(|(_, call)| !call.is_answered)
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -8,12 +8,13 @@ use aft_api::v1::{
     Change, Failure, Once, Outcome, ResultFormat, State, StoredResult, TransactRequest,
     TransactResponse,
 };
-use aft_calls::{Commit, Finished, Value, to_sidecar};
+use aft_calls::{BROKEN_PREMISE, Commit, FaultKind, Finished, Value, to_sidecar};
 use bytes::Bytes;
 use prost::Message;
 
 use crate::answering::Answer;
-use crate::call::{Call, CallNumber, CallState, Caller, OrderedCommit};
+use crate::call::{Call, CallNumber, CallState, OrderedCommit};
+use crate::continuations::next_stage;
 use crate::errands::{Errand, Purpose, change, publication_of, put_step};
 use crate::line::Use;
 use crate::names::result_key;
@@ -38,7 +39,8 @@ impl Scheduler {
         let result = own.or_else(|| attempt.result(&dag)).unwrap_or_default();
         // The sidecar holds the attempt if there is anything to commit.
         if finished.held_id.is_empty() {
-            return self.answer(number, Answer::Committed(result));
+            let next = next_stage(call, &result, &self.directory, &self.config);
+            return self.answer(number, Answer::Committed { result, next, version_ns: 0 });
         }
         let has_merged_output = attempt.has_merged_output || finished.has_merged_output;
         attempt
@@ -52,7 +54,12 @@ impl Scheduler {
         }
         let keys = std::mem::take(&mut attempt.keys);
         self.line.begin_commit(&keys);
+        let next = next_stage(call, &result, &self.directory, &self.config);
         let mut commit = commit_of(call, &result, has_merged_output);
+        if call.record.is_some() {
+            commit.steps.push(put_step(call.record_changes(next.as_deref())));
+            commit.premise = call.premise_of_commit(self.session.own_tokens(self.now));
+        }
         if self.config.publishes && keys.has_writes() {
             let future = if call.writes_future() { call.id.as_str() } else { "" };
             commit.steps.push(put_step(vec![publication_of(future)]));
@@ -64,7 +71,7 @@ impl Scheduler {
             commit.written = keys.written().collect();
         }
         let message = to_sidecar::Message::Commit(commit);
-        let ordered = OrderedCommit { id: finished.held_id, result, keys };
+        let ordered = OrderedCommit { id: finished.held_id, result, next, keys };
         self.stop(number, CallState::Committing(Box::new(ordered)));
         self.order(order, Work::Commit(number), losses, message);
     }
@@ -79,7 +86,8 @@ impl Scheduler {
         self.note_replay(number, &response);
         match response.error {
             None if response.replayed => self.replay(number, response.result.unwrap_or_default()),
-            None => self.answer_with_own_result(number),
+            None => self.answer_with_own_result(number, response.timestamp_ns),
+            Some(failure) if failure.reason == BROKEN_PREMISE => self.reload(number),
             // These codes say that nothing took effect.
             Some(failure) if failure.error_code().is_retryable() => {
                 self.fail_attempt(number, sidecar, &failure)
@@ -93,15 +101,19 @@ impl Scheduler {
     pub(crate) fn note_replay(&mut self, number: CallNumber, response: &TransactResponse) {
         let code = response.error.as_ref().map(Failure::error_code);
         let is_own_id = response.replayed && code != Some(ErrorCode::IdReused);
-        if let Some(call) = self.calls.get_mut(number).filter(|_| is_own_id) {
+        // What has committed under the id of a stage may be an error.
+        if let Some(call) =
+            self.calls.get_mut(number).filter(|call| is_own_id && call.once.is_some())
+        {
             call.retries.has_committed = true;
         }
     }
 
-    fn answer_with_own_result(&mut self, number: CallNumber) {
+    fn answer_with_own_result(&mut self, number: CallNumber, version_ns: u64) {
         if let Some(CallState::Committing(commit)) = self.calls.get(number).map(|call| &call.state)
         {
-            self.answer(number, Answer::Committed(commit.result.clone()));
+            let (result, next) = (commit.result.clone(), commit.next.clone());
+            self.answer(number, Answer::Committed { result, next, version_ns });
         }
     }
 
@@ -124,19 +136,22 @@ impl Scheduler {
         (sidecar, failure): (u64, Failure),
         outcome: Result<TransactResponse, Failure>,
     ) {
-        let has_id = self.calls.get(number).is_some_and(|call| call.once.is_some());
+        let Some(call) = self.calls.get(number) else { return };
+        let in_doubt = |why| Answer::Failed(FaultKind::InDoubt, why);
         match outcome.map(|response| response.state()) {
             // The commit may be that of a duplicate, and only a replay has its result.
-            Ok(State::Committed) if has_id => self.fetch_replay(number),
-            Ok(State::Committed) => self.answer_with_own_result(number),
+            Ok(State::Committed) if call.once.is_some() => self.fetch_replay(number),
             Ok(State::Aborted) => self.fail_attempt(number, sidecar, &failure),
-            Ok(_) => self.answer(number, Answer::InDoubt(failure.detail)),
-            Err(why) => self.answer(number, Answer::InDoubt(why.detail)),
+            // Other schedulers use the same id, and the record tells even if the store has forgotten the outcome.
+            _ if call.record.is_some() => self.reload(number),
+            Ok(State::Committed) => self.answer_with_own_result(number, 0),
+            Ok(_) => self.answer(number, in_doubt(failure.detail)),
+            Err(why) => self.answer(number, in_doubt(why.detail)),
         }
     }
 
     /// Runs the prologue of a call whose id has committed.
-    fn fetch_replay(&mut self, number: CallNumber) {
+    pub(crate) fn fetch_replay(&mut self, number: CallNumber) {
         let Some(call) = self.calls.get_mut(number) else { return };
         call.retries.has_committed = true;
         self.stop(number, CallState::Pausing);
@@ -147,7 +162,9 @@ impl Scheduler {
     /// Fails a call whose function has raised, unless the writes of a committed duplicate may be the cause.
     pub(crate) fn confirm_error(&mut self, number: CallNumber, error: Box<CallError>) {
         let Some(call) = self.calls.get(number) else { return };
-        let Some(once) = call.once.as_ref().filter(|_| !call.retries.has_committed) else {
+        // The error of a stored call is preceded by the same question.
+        let must_ask = !call.retries.has_committed && call.record.is_none();
+        let Some(once) = call.once.as_ref().filter(|_| must_ask) else {
             return self.answer(number, Answer::Raised(error));
         };
         let request = outcome_request(once.id.clone(), true);
@@ -173,8 +190,9 @@ impl Scheduler {
 
     /// Answers a call with what an earlier one has stored under its id.
     pub(crate) fn replay(&mut self, number: CallNumber, stored: StoredResult) {
-        let once = self.calls.get(number).and_then(|call| call.once.as_ref());
-        match (stored.format(), once) {
+        let Some(call) = self.calls.get(number) else { return };
+        match (stored.format(), &call.once) {
+            (_, None) if call.record.is_some() => self.reload(number),
             (ResultFormat::NotStored, Some(once)) => {
                 let purpose = Purpose::FetchResult(number);
                 let errand = Errand::get(vec![result_key(&once.id)], purpose).with_reserved_keys();
@@ -190,7 +208,7 @@ impl Scheduler {
     pub(crate) fn end_replay(&mut self, number: CallNumber, stored: Option<Bytes>) {
         let answer = match stored.map(Value::decode) {
             Some(Ok(result)) => Answer::Replayed(result),
-            _ => Answer::ResultLost("its result has expired".to_owned()),
+            _ => Answer::Failed(FaultKind::ResultLost, "its result has expired".to_owned()),
         };
         self.answer(number, answer);
     }
@@ -203,12 +221,10 @@ fn commit_of(call: &Call, result: &Value, has_merged_output: bool) -> Commit {
     }
     let value = Bytes::from(result.encode_to_vec());
     let mut changes: Vec<Change> = Vec::new();
-    if let Caller::Future { output_key, lifetime, .. } = &call.caller
-        && call.writes_future()
-    {
-        changes.push(change(call.id.clone(), value.clone(), *lifetime));
-        if !output_key.is_empty() && !has_merged_output {
-            changes.push(change(output_key.clone(), value.clone(), None));
+    if call.writes_future() {
+        changes.push(change(call.id.clone(), value.clone(), call.lifetime()));
+        if !call.output_key().is_empty() && !has_merged_output {
+            changes.push(change(call.output_key().to_owned(), value.clone(), None));
         }
     }
     let result = call.once.as_ref().map(|once| {
@@ -222,7 +238,7 @@ fn commit_of(call: &Call, result: &Value, has_merged_output: bool) -> Commit {
     Commit { steps, once: call.once.as_deref().cloned(), result, ..Commit::default() }
 }
 
-fn outcome_request(id: String, keep_open: bool) -> TransactRequest {
+pub(crate) fn outcome_request(id: String, keep_open: bool) -> TransactRequest {
     TransactRequest {
         once: Some(Once { id, ..Once::default() }),
         end: Some(End::Outcome(Outcome { keep_open })),

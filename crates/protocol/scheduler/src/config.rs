@@ -21,6 +21,10 @@ pub struct Config {
     pub prefers_locality: bool,
     /// Whether clients read Anna directly, so that an answer must wait until its commit is published there.
     pub publishes: bool,
+    /// Whether calls with futures are stored, so that they outlive the scheduler.
+    pub stores_calls: bool,
+    /// Where clients reach the scheduler. It takes over the calls of an earlier process with this address at once.
+    pub address: String,
     /// The time since the Unix epoch at which the driver's clock showed 0. No guarantee depends on it.
     pub epoch: Duration,
 }
@@ -45,6 +49,8 @@ impl Default for Config {
             places: Vec::new(),
             prefers_locality: true,
             publishes: false,
+            stores_calls: true,
+            address: String::new(),
             epoch: Duration::ZERO,
         }
     }

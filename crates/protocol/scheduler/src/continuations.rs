@@ -1,18 +1,14 @@
 //! A continuation: a further DAG that gets the result of a call, in a transaction of its own, and answers in its place.
 
-use aft_calls::{Continuation, DagCall, Value};
-use aft_core::abbreviated;
+use aft_calls::{Continuation, DagCall, StoredCall, Value};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::answering::Answer;
-use crate::backlog::End;
-use crate::call::CallNumber;
-use crate::directory::{Found, Parked};
-use crate::intake::unsupported_feature_of;
-use crate::names::stem_of;
-use crate::retries::Retries;
-use crate::scheduler::Scheduler;
+use crate::call::Call;
+use crate::config::Config;
+use crate::directory::Directory;
+use crate::errands::milliseconds;
+use crate::names::{stem_of, transaction_id};
 
 /// The most DAGs that may follow one call.
 const CONTINUATIONS_MAX: usize = 1_000;
@@ -40,58 +36,33 @@ pub(crate) fn prepare(call: &mut DagCall) -> Result<(), String> {
     Err(format!("it has more than {CONTINUATIONS_MAX} continuations"))
 }
 
-impl Scheduler {
-    /// Lets a call whose DAG has committed go on with its continuation.
-    pub(crate) fn begin_continuation(&mut self, number: CallNumber, result: Value) {
-        let Some(call) = self.calls.get_mut(number) else { return };
-        let mut next = decode(call.continuation.take().as_ref()).ok().flatten().unwrap_or_default();
-        // A replay begins the continuation again, and that must take effect once, too.
-        if let Some(once) = call.once.take().filter(|_| next.client_id.is_empty()) {
-            next.client_id = stem_of(&once.id).to_owned();
-        }
-        call.carried = Some(Box::new(result));
-        call.retries = Retries::default();
-        call.attempts.clear();
-        call.arrived_at = self.now;
-        call.is_continuation = true;
-        match self.directory.find(&next.name) {
-            Some(_) => self.continue_with_found_dag(number, next),
-            None => self.park(Parked::Continuation(number, next)),
-        }
-    }
-
-    /// Runs a continuation with the version that is current now.
-    pub(crate) fn continue_with_found_dag(&mut self, number: CallNumber, mut next: DagCall) {
-        let Some(Found { dag, version }) = self.directory.find(&next.name) else {
-            let name = abbreviated(&next.name);
-            let why = format!(
-                "the call has taken effect, but its continuation {name:?} is no registered DAG"
-            );
-            return self.answer(number, Answer::Error(why));
-        };
-        let once = self.once_of(&next);
-        let lane = self.lane_of(&dag);
-        let Some(call) = self.calls.get_mut(number) else { return };
-        let result = call.carried.take().unwrap_or_default();
-        for source in dag.functions().filter(|step| step.inputs.is_empty()) {
-            next.arguments
-                .entry(source.function.to_string())
-                .or_default()
-                .values
-                .push(*result.clone());
-        }
-        let error = unsupported_feature_of(&next);
-        call.dag = dag;
-        call.lane = lane;
-        call.version = version;
-        call.once = once;
-        call.continuation =
-            next.continuation.take_if(|later| matches!(decode(Some(later)), Ok(Some(_))));
-        call.arguments = next.arguments;
-        match error {
-            Some(why) => self.answer(number, Answer::Error(why)),
-            None if call.is_cancelled => self.answer(number, Answer::Cancelled),
-            None => self.enter_backlog(number, End::Front),
-        }
-    }
+/// What follows the DAG of a call that has this result. It gets the version that is current now.
+pub(crate) fn next_stage(
+    call: &Call,
+    result: &Value,
+    directory: &Directory,
+    config: &Config,
+) -> Option<Box<StoredCall>> {
+    let mut next = decode(Some(call.continuation.as_ref()?)).ok().flatten()?;
+    next.continuation.take_if(|later| !matches!(decode(Some(later)), Ok(Some(_))));
+    // A replay begins the continuation again, and that must take effect once, too.
+    let derived = call.once.as_ref().map(|once| stem_of(&once.id).to_owned());
+    let named = Some(std::mem::take(&mut next.client_id)).filter(|named| !named.is_empty());
+    let client_id = named.filter(|_| config.deduplicates).or(derived);
+    let entry = directory.catalog.entry_of(&next.name);
+    Some(Box::new(StoredCall {
+        stage: call.stage + 1,
+        release: directory.release_of(&next.name).to_owned(),
+        version: entry.filter(|entry| !entry.is_registered).map_or(0, |entry| entry.version),
+        carried: Some(result.clone()),
+        transaction_id: client_id.map(|id| transaction_id(&next.name, &id)).unwrap_or_default(),
+        call: Some(DagCall {
+            output_key: call.output_key().to_owned(),
+            client_id: call.client_id.clone(),
+            ..next
+        }),
+        id: call.id.clone(),
+        is_function: false,
+        lifetime_ms: call.lifetime().map_or(0, milliseconds),
+    }))
 }

@@ -128,6 +128,12 @@ impl Dag {
         }
     }
 
+    /// Stands for a DAG or a function whose code is not at hand.
+    pub(crate) fn named(name: &str, is_function: bool) -> Self {
+        let subject = Subject { name: name.into(), is_function };
+        Self { subject, ..Self::single(name, Code::default()) }
+    }
+
     /// The steps from 1 on, without an epilogue.
     pub(crate) fn functions(&self) -> impl Iterator<Item = &Step> {
         self.steps.iter().filter(|step| !step.function.is_empty())

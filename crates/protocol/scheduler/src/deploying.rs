@@ -13,6 +13,7 @@ use crate::changes::{Change, Edit};
 use crate::cluster::{ExecutorId, Wishes};
 use crate::dag::Step;
 use crate::directory::Parked;
+use crate::fetching::Reader;
 use crate::orders::{OrderId, Work};
 use crate::release::{Release, id_of};
 use crate::scheduler::{Reply, RequestId, Scheduler};
@@ -79,7 +80,7 @@ impl Scheduler {
             None => self.directory.catalog.earlier(&wanted.application, wanted.version),
         };
         match found {
-            Ok(entry) => self.fetch_release(entry.release.clone(), Some(request)),
+            Ok(entry) => self.fetch_release(entry.release.clone(), Reader::Rollback(request)),
             Err(why) => self.fail_deployment(request, why),
         }
     }

@@ -9,11 +9,12 @@ use aft_calls::{DagCall, Rollback};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::call::CallNumber;
 use crate::catalog::{CATALOG_KEY, Catalog};
 use crate::code::Source;
 use crate::dag::Dag;
 use crate::errands::{Errand, Purpose, entries_of, members_of};
+use crate::fetching::Reader;
+use crate::intake::Requester;
 use crate::release::Release;
 use crate::scheduler::{RequestId, Scheduler};
 
@@ -23,23 +24,28 @@ const READ_WITH_PEERS_EACH: Duration = Duration::from_secs(1);
 
 /// What waits for a read of the catalog that begins after its arrival, and then perhaps for a release.
 pub(crate) enum Parked {
-    Call(RequestId, DagCall),
-    Continuation(CallNumber, DagCall),
+    Call(Requester, DagCall),
+    /// The calls that wait for the DAG with this name, which a continuation has named.
+    Continuations(String),
     Rollback(RequestId, Rollback),
     /// The first of the changes that wait to be stored.
     Change,
 }
 
 impl Parked {
-    fn call(&self) -> Option<&DagCall> {
+    fn dag(&self) -> Option<&str> {
         match self {
-            Self::Call(_, call) | Self::Continuation(_, call) => Some(call),
+            Self::Call(_, call) => Some(&call.name),
+            Self::Continuations(name) => Some(name),
             Self::Rollback(..) | Self::Change => None,
         }
     }
 
     fn bytes(&self) -> usize {
-        self.call().map_or(0, Message::encoded_len)
+        match self {
+            Self::Call(_, call) => call.encoded_len(),
+            _ => 0,
+        }
     }
 }
 
@@ -77,6 +83,16 @@ impl Directory {
         let entry = self.catalog.entry_of(name)?;
         let dag = self.releases.get(&entry.release)?.dag(name)?.clone();
         Some(Found { dag, version: (!entry.is_registered).then_some(entry.version) })
+    }
+
+    /// The id of the release that has a DAG now. Empty if there is none.
+    pub(crate) fn release_of(&self, dag: &str) -> &str {
+        self.catalog.entry_of(dag).map_or("", |entry| &entry.release)
+    }
+
+    /// A release that is in memory, although it may not be current.
+    pub(crate) fn release(&self, id: &str) -> Option<&Release> {
+        self.releases.get(id)
     }
 
     /// Why a DAG that the catalog has cannot be found. `None` if the catalog lacks it.
@@ -119,7 +135,7 @@ impl Directory {
         (self.first_sequence.is_some() && self.fetching.is_empty()).then(|| ids.collect())
     }
 
-    pub(crate) fn is_reading(&self) -> bool {
+    fn is_reading(&self) -> bool {
         self.reads_begun > self.reads_ended
     }
 
@@ -200,7 +216,7 @@ impl Scheduler {
         let missing =
             ids.filter(|id| !releases.contains_key(*id) && fetching.insert((*id).clone()));
         for id in missing.cloned().collect::<Vec<_>>() {
-            self.fetch_release(id, None);
+            self.fetch_release(id, Reader::Directory);
         }
     }
 
@@ -227,7 +243,7 @@ impl Scheduler {
     fn resume_parked(&mut self, failure: Option<&str>) {
         let directory = &mut self.directory;
         let waits = |(read, parked): &(u64, Parked)| {
-            let dag = parked.call().map(|call| call.name.as_str());
+            let dag = parked.dag();
             let is_found = dag.is_some_and(|dag| directory.find(dag).is_some());
             let is_fetching = dag.is_some_and(|dag| directory.is_fetching(dag));
             !is_found && (*read > directory.reads_ended || is_fetching)
@@ -243,7 +259,7 @@ impl Scheduler {
             self.directory.parked_bytes -= parked.bytes();
             match parked {
                 Parked::Call(request, call) => self.call_found_dag(request, call, failure),
-                Parked::Continuation(number, call) => self.continue_with_found_dag(number, call),
+                Parked::Continuations(name) => self.end_dag_search(name),
                 Parked::Rollback(request, rollback) => {
                     self.find_rollback(request, &rollback, failure)
                 }

@@ -11,22 +11,32 @@ use crate::scheduler::{RequestId, Scheduler};
 
 const LOST: &str = "the store lacks its code; deploy or register it again";
 
+/// Who needs a release.
+#[derive(Clone, Copy)]
+pub(crate) enum Reader {
+    /// The release is current.
+    Directory,
+    Rollback(RequestId),
+    StoredCalls,
+}
+
 pub(crate) struct Fetch {
     id: String,
-    /// `None` if the release is current.
-    rollback: Option<RequestId>,
+    reader: Reader,
     /// Of a version of 0.9.0, once its manifest has been read.
     dag: Option<aft_calls::Dag>,
 }
 
 impl Scheduler {
-    pub(crate) fn fetch_release(&mut self, id: String, rollback: Option<RequestId>) {
-        self.fetch(vec![key_of(&id)], Fetch { id, rollback, dag: None });
+    pub(crate) fn fetch_release(&mut self, id: String, reader: Reader) {
+        self.fetch(vec![key_of(&id)], Fetch { id, reader, dag: None });
     }
 
     fn fetch(&mut self, keys: Vec<String>, fetch: Fetch) {
+        // A stored call waits for the store for as long as it takes.
+        let has_deadline = !matches!(fetch.reader, Reader::StoredCalls);
         let errand = Errand::get(keys, Purpose::FetchRelease(Box::new(fetch)));
-        self.submit_with_deadline(errand);
+        self.errands.submit(errand.until(has_deadline.then(|| self.now + self.config.deadline)));
     }
 
     pub(crate) fn continue_fetch(
@@ -63,9 +73,10 @@ impl Scheduler {
 
     fn end_fetch(&mut self, fetch: Fetch, message: Result<aft_calls::Release, String>) {
         let release = message.and_then(|message| self.directory.keep(fetch.id.clone(), &message));
-        match fetch.rollback {
-            Some(request) => self.roll_back_to(request, release),
-            None => self.end_current_fetch(fetch.id, release),
+        match fetch.reader {
+            Reader::Directory => self.end_current_fetch(fetch.id, release),
+            Reader::Rollback(request) => self.roll_back_to(request, release),
+            Reader::StoredCalls => self.end_release_load(fetch.id, &release),
         }
     }
 }

@@ -3,58 +3,63 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aft_api::v1::{Failure, Once, TransactResponse};
-use aft_calls::{CloudburstError, DagCall, FunctionCall};
+use aft_api::v1::{Failure, TransactResponse};
+use aft_calls::{CloudburstError, DagCall, FunctionCall, StoredCall};
 use prost::Message;
 
 use crate::answering::Answer;
-use crate::backlog::End;
-use crate::call::{Call, CallState, Caller};
+use crate::call::{Call, Caller};
 use crate::changes::unknown_dag;
-use crate::code::Code;
 use crate::continuations;
 use crate::dag::Dag;
 use crate::directory::{Found, Parked};
-use crate::errands::{Errand, Purpose};
+use crate::errands::{Errand, Purpose, milliseconds};
 use crate::names::{new_call_id, transaction_id};
 use crate::objects::check_writable;
-use crate::registry::{function_keys, registrations_in, unknown_function};
-use crate::retries::Retries;
+use crate::registry::function_keys;
 use crate::scheduler::{RequestId, Scheduler};
 
 /// The future of a call with an `output_key` expires, so that a job with a fixed key leaves nothing behind.
 const SPARE_FUTURE_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
 const ADDRESS_BYTES_MAX: usize = 256;
 
+/// The request of a call.
+#[derive(Clone, Copy)]
+pub(crate) struct Requester {
+    pub(crate) request: RequestId,
+    /// The call is direct, and its result is the reply.
+    pub(crate) takes_result: bool,
+}
+
 impl Scheduler {
-    pub(crate) fn call_dag(&mut self, request: RequestId, mut call: DagCall) {
+    pub(crate) fn call_dag(&mut self, requester: Requester, mut call: DagCall) {
         if let Err(why) = continuations::prepare(&mut call).and_then(|()| check_destination(&call))
         {
-            return self.refuse(request, CloudburstError::Execution, not_run(&why));
+            return self.refuse(requester.request, CloudburstError::Execution, not_run(&why));
         }
         match self.directory.find(&call.name) {
-            Some(found) => self.accept(request, call, found, None),
+            Some(found) => self.accept(requester, call, found, None),
             // Another scheduler may just have stored the DAG.
-            None => self.park(Parked::Call(request, call)),
+            None => self.park(Parked::Call(requester, call)),
         }
     }
 
     /// Continues a call after a read of the catalog, which may have failed.
     pub(crate) fn call_found_dag(
         &mut self,
-        request: RequestId,
+        requester: Requester,
         call: DagCall,
         failure: Option<&str>,
     ) {
         if let Some(found) = self.directory.find(&call.name) {
-            return self.accept(request, call, found, None);
+            return self.accept(requester, call, found, None);
         }
         let (error, why) =
             match failure.map(str::to_owned).or_else(|| self.directory.fault_of(&call.name)) {
                 Some(why) => (CloudburstError::NoResources, not_run(&why)),
                 None => unknown_dag(&call.name),
             };
-        self.refuse(request, error, why);
+        self.refuse(requester.request, error, why);
     }
 
     pub(crate) fn call_function(&mut self, request: RequestId, call: FunctionCall) {
@@ -74,11 +79,7 @@ impl Scheduler {
         call: FunctionCall,
         read: Result<TransactResponse, Failure>,
     ) {
-        let dag = read.map_err(|failure| failure.detail).and_then(|response| {
-            let found = registrations_in(response).pop().flatten();
-            let found = found.ok_or_else(|| unknown_function(&call.name))?;
-            Ok(self.registry.keep(self.now, &call.name, found))
-        });
+        let dag = self.keep_function(&call.name, read);
         self.accept_single(request, call, dag);
     }
 
@@ -96,68 +97,81 @@ impl Scheduler {
             output_key: single.response_key,
             ..DagCall::default()
         };
+        let requester = Requester { request, takes_result: false };
         match check_destination(&call).map_err(|why| not_run(&why)).and(dag) {
-            Ok(dag) => self.accept(request, call, Found { dag, version: None }, None),
+            Ok(dag) => self.accept(requester, call, Found { dag, version: None }, None),
             Err(why) => {
-                let dag = Arc::new(Dag::single(&call.name, Code::default()));
-                self.accept(request, call, Found { dag, version: None }, Some(why));
+                let dag = Arc::new(Dag::named(&call.name, true));
+                self.accept(requester, call, Found { dag, version: None }, Some(why));
             }
         }
     }
 
     /// Takes a call in. With an `error`, it ends at once.
-    fn accept(&mut self, request: RequestId, call: DagCall, found: Found, error: Option<String>) {
-        let error = error.or_else(|| unsupported_feature_of(&call));
-        let call = self.new_call(request, call, found);
-        if !call.is_direct() {
-            self.acknowledge(request, call.id.clone());
+    fn accept(
+        &mut self,
+        requester: Requester,
+        request: DagCall,
+        found: Found,
+        error: Option<String>,
+    ) {
+        let error = error.or_else(|| unsupported_feature_of(&request));
+        let caller = self.caller_of(requester, &request);
+        let mut call = Call::new(String::new(), caller, found.dag.clone(), self.now);
+        let is_stored = self.config.stores_calls && !call.is_direct();
+        if self.is_closed_to(is_stored) {
+            let why = not_run("the scheduler is stopping");
+            return self.refuse(requester.request, CloudburstError::NoResources, why);
         }
+        call.bytes = request.encoded_len();
+        let stage = self.first_stage(request, &found, call.lifetime());
+        if is_stored && error.is_none() {
+            return self.store_call(call, stage);
+        }
+        call.id = new_call_id(&mut self.random, call.lifetime());
+        call.take_stage(stage);
         let number = self.calls.insert(call);
+        // An error has no record, so its future is acknowledged when that is in the store.
+        if !is_stored {
+            self.acknowledge_call(number);
+        }
         match error {
             Some(why) => self.answer(number, Answer::Error(why)),
-            None => self.enter_backlog(number, End::Back),
+            None => self.begin_stage(number, found.dag),
         }
     }
 
-    pub(crate) fn once_of(&self, call: &DagCall) -> Option<Box<Once>> {
-        let has_id = self.config.deduplicates && !call.client_id.is_empty();
-        has_id.then(|| {
-            Box::new(Once { id: transaction_id(&call.name, &call.client_id), ..Once::default() })
-        })
+    fn caller_of(&self, requester: Requester, call: &DagCall) -> Caller {
+        let Requester { request, takes_result } = requester;
+        if takes_result || !call.response_address.is_empty() {
+            let address = (!takes_result).then(|| call.response_address.clone());
+            return Caller::Direct { request, address };
+        }
+        let spare = (!call.output_key.is_empty()).then_some(SPARE_FUTURE_LIFETIME);
+        Caller::Future {
+            output_key: call.output_key.clone(),
+            lifetime: self.config.future_lifetime.or(spare),
+            unacknowledged: Some(request),
+            waiters: Vec::new(),
+        }
     }
 
-    fn new_call(&mut self, request: RequestId, call: DagCall, found: Found) -> Call {
-        let bytes = call.encoded_len();
-        let once = self.once_of(&call);
-        let (id, caller) = if call.response_address.is_empty() {
-            let spare = (!call.output_key.is_empty()).then_some(SPARE_FUTURE_LIFETIME);
-            let lifetime = self.config.future_lifetime.or(spare);
-            let caller =
-                Caller::Future { output_key: call.output_key, lifetime, waiters: Vec::new() };
-            (new_call_id(&mut self.random, lifetime), caller)
-        } else {
-            let caller = Caller::Direct { request, address: call.response_address };
-            (new_call_id(&mut self.random, None), caller)
-        };
-        Call {
-            id,
-            lane: self.lane_of(&found.dag),
-            dag: found.dag,
-            version: found.version,
-            arguments: call.arguments,
-            caller,
-            once,
-            client_id: call.client_id,
-            continuation: call.continuation,
-            carried: None,
-            is_continuation: false,
-            is_cancelled: false,
-            is_answered: false,
-            attempts: Vec::new(),
-            bytes,
-            arrived_at: self.now,
-            retries: Retries::default(),
-            state: CallState::Backlog,
+    /// Without the id of the call.
+    fn first_stage(&self, call: DagCall, found: &Found, lifetime: Option<Duration>) -> StoredCall {
+        let is_function = found.dag.subject.is_function;
+        let has_id = self.config.deduplicates && !call.client_id.is_empty();
+        let release = if is_function { "" } else { self.directory.release_of(&call.name) };
+        StoredCall {
+            release: release.to_owned(),
+            version: found.version.unwrap_or_default(),
+            is_function,
+            transaction_id: match has_id {
+                true => transaction_id(&call.name, &call.client_id),
+                false => String::new(),
+            },
+            lifetime_ms: lifetime.map_or(0, milliseconds),
+            call: Some(call),
+            ..StoredCall::default()
         }
     }
 }
@@ -175,7 +189,7 @@ fn check_destination(call: &DagCall) -> Result<(), String> {
     }
 }
 
-fn not_run(why: &str) -> String {
+pub(crate) fn not_run(why: &str) -> String {
     format!("the call has not run, because {why}")
 }
 

@@ -1,16 +1,17 @@
-//! The gets and puts of clients, among them the waits for futures.
+//! The gets and puts of clients.
 
 use std::time::Duration;
 
 use aft_api::reserved::STEM;
-use aft_api::v1::{Failure, Merge, TransactResponse, step};
-use aft_calls::{LAG_MAX, key_digest};
+use aft_api::v1::{Change, Failure, Merge, Step, TransactResponse, step};
+use aft_calls::{Fault, FaultKind, key_digest};
 use aft_core::Key;
 use bytes::Bytes;
 
-use crate::call::{CallNumber, Caller};
-use crate::errands::{Errand, Purpose, change, first_entry};
-use crate::scheduler::{Reply, RequestId, Scheduler, Timer};
+use crate::errands::{Errand, Purpose, change, entries_of, first_entry, request_for_id};
+use crate::retries::is_temporary;
+use crate::scheduler::{Reply, RequestId, Scheduler};
+use crate::waiting::{Form, is_future};
 
 /// Cloudburst's client polls a future without a pause, and can look at its own time-out only between two gets.
 const WAIT_MAX: Duration = Duration::from_millis(500);
@@ -18,18 +19,11 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 impl Scheduler {
     pub(crate) fn get_object(&mut self, request: RequestId, key: String) {
         if let Some(number) = self.calls.with_future(&key) {
-            return self.wait_for_future(request, number);
+            return self.wait_for_call(number, request, Form::Entry, WAIT_MAX);
         }
-        let is_future =
-            Key::parse(&key).is_ok_and(|key| key.is_future() || key.is_expiring_future());
-        let mut errand = Errand::get(vec![key], Purpose::GetObject(request));
-        // Only a call writes a future, so the session is enough, and spares the node a look at the store's log.
-        if let Some(after) = self.session.tokens(self.now).filter(|_| is_future) {
-            errand.request.fresh = false;
-            errand.request.after = after;
-            errand.request.lag_max_ms = u32::try_from(LAG_MAX.as_millis()).unwrap_or(u32::MAX);
-        }
-        self.errands.submit(errand);
+        // Only a call writes a future, so the session is enough.
+        let session = self.session.tokens(self.now).filter(|_| is_future(&key));
+        self.errands.submit(Errand::get(vec![key], Purpose::GetObject(request)).after(session));
     }
 
     pub(crate) fn end_get(&mut self, request: RequestId, read: Result<TransactResponse, Failure>) {
@@ -40,23 +34,44 @@ impl Scheduler {
         self.reply(request, Reply::Entry(first_entry(read)));
     }
 
-    fn wait_for_future(&mut self, request: RequestId, number: CallNumber) {
-        let caller = self.calls.get_mut(number).map(|call| &mut call.caller);
-        if let Some(Caller::Future { waiters, .. }) = caller {
-            let timer = self.timers.set(self.now + WAIT_MAX, Timer::Waiter(number, request));
-            waiters.push((request, timer));
-            self.waiters += 1;
-        }
+    pub(crate) fn read_objects(&mut self, request: RequestId, keys: Vec<String>) {
+        self.submit_with_deadline(Errand::get(keys, Purpose::Read(request)));
     }
 
-    /// Tells a client that a future has no value yet.
-    pub(crate) fn end_wait(&mut self, number: CallNumber, request: RequestId) {
-        let caller = self.calls.get_mut(number).map(|call| &mut call.caller);
-        if let Some(Caller::Future { waiters, .. }) = caller {
-            waiters.retain(|(waiter, _)| *waiter != request);
-            self.waiters -= 1;
-            self.reply(request, Reply::Entry(None));
+    pub(crate) fn end_read(&mut self, request: RequestId, read: Result<TransactResponse, Failure>) {
+        let entries = read.map(|response| entries_of(response).collect());
+        self.reply(request, Reply::Entries(entries.map_err(|failure| fault_of(failure, false))));
+    }
+
+    pub(crate) fn make_id(&mut self, request: RequestId) {
+        self.submit_with_deadline(Errand::new(request_for_id(), Purpose::NewId(request)));
+    }
+
+    pub(crate) fn write_objects(
+        &mut self,
+        request: RequestId,
+        id: String,
+        changes: Vec<Change>,
+        merges: Vec<Merge>,
+    ) {
+        let keys = || changes.iter().map(|put| &put.key).chain(merges.iter().map(|set| &set.key));
+        if let Err(text) = keys().try_for_each(|key| check_writable(key)) {
+            return self.reply(request, Reply::NextId(Err(Fault { text, ..Fault::default() })));
         }
+        let purpose = Purpose::Write(request, keys().map(|key| key_digest(key)).collect());
+        let mut errand = Errand::put(changes, purpose).under_id(id);
+        errand.add_steps(merges.into_iter().map(|set| Step { step: Some(step::Step::Merge(set)) }));
+        self.submit_with_deadline(errand.published(self.config.publishes));
+    }
+
+    pub(crate) fn give_next_id(
+        &mut self,
+        request: RequestId,
+        result: Result<TransactResponse, Failure>,
+        is_in_doubt: bool,
+    ) {
+        let id = result.map(|response| response.next_id);
+        self.reply(request, Reply::NextId(id.map_err(|failure| fault_of(failure, is_in_doubt))));
     }
 
     pub(crate) fn put_object(&mut self, request: RequestId, key: String, value: Bytes) {
@@ -99,6 +114,15 @@ pub(crate) fn check_writable(key: &str) -> Result<(), String> {
         return Err(format!("the keys that begin with {STEM} are reserved"));
     }
     Key::parse(key).map(drop).map_err(|why| why.to_string())
+}
+
+fn fault_of(failure: Failure, is_in_doubt: bool) -> Fault {
+    let (kind, text) = match failure.detail.clone() {
+        why if is_in_doubt => (FaultKind::InDoubt, format!("{why}; the put may have taken effect")),
+        why if is_temporary(&failure) => (FaultKind::Unavailable, why),
+        why => (FaultKind::Other, why),
+    };
+    Fault { kind: kind.into(), text, ..Fault::default() }
 }
 
 fn log_refusal(why: &str) {

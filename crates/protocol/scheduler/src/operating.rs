@@ -7,49 +7,71 @@ use crate::answering::Answer;
 use crate::call::CallNumber;
 use crate::cluster::ExecutorId;
 use crate::orders::Work;
-use crate::scheduler::{Output, Scheduler};
-use crate::views::{Availability, Cancellation, ExecutorView, RunStory};
+use crate::scheduler::{Reply, RequestId, Scheduler};
+use crate::views::{Availability, Cancellation, ExecutorView, Fate, Outcome, RunStory, Story};
+
+/// An order to cancel, until the store has the end of its calls.
+pub(crate) struct Cancelling {
+    request: RequestId,
+    open: BTreeSet<CallNumber>,
+    stories: Vec<Story>,
+    /// One of the calls has not ended by this order.
+    is_late: bool,
+}
 
 impl Scheduler {
     /// Ends the call with this id, `client_id` or output key, together with its duplicates.
-    pub fn cancel(&mut self, now: Duration, name: &str) -> Cancellation {
-        self.now = now;
+    pub(crate) fn cancel(&mut self, request: RequestId, name: &str) {
         let numbers = self.calls_named(name);
         let calls = || numbers.iter().filter_map(|number| self.calls.get(*number));
         let operations: BTreeSet<_> =
             calls().map(|call| call.once.as_ref().map_or(&call.id, |once| &once.id)).collect();
         match operations.len() {
-            0 => return Cancellation::NotFound,
+            0 => return self.reply(request, Reply::Cancelled(Cancellation::NotFound)),
             1 => {}
-            count => return Cancellation::Ambiguous(count),
+            count => return self.reply(request, Reply::Cancelled(Cancellation::Ambiguous(count))),
         }
-        if calls().any(|call| call.may_commit()) {
-            return self.cancel_later(&numbers);
-        }
-        let known = self.outputs.len();
-        // The youngest goes first, because the end of an older duplicate would start it.
-        numbers.into_iter().rev().for_each(|number| self.answer(number, Answer::Cancelled));
-        let stories = self.outputs.range(known..).rev().filter_map(|output| match output {
-            Output::Ended(story) => Some(*story.clone()),
-            _ => None,
-        });
-        let cancelled = Cancellation::Cancelled(stories.collect());
-        self.advance();
-        cancelled
-    }
-
-    fn cancel_later(&mut self, numbers: &[CallNumber]) -> Cancellation {
-        for number in numbers {
+        let may_commit = calls().any(|call| call.may_commit());
+        for number in &numbers {
             if let Some(call) = self.calls.get_mut(*number) {
                 call.is_cancelled = true;
             }
         }
-        Cancellation::MayCommit(
-            numbers.iter().filter_map(|number| self.story_of(*number)).collect(),
-        )
+        if may_commit {
+            let stories = numbers.iter().filter_map(|number| self.story_of(*number)).collect();
+            return self.reply(request, Reply::Cancelled(Cancellation::MayCommit(stories)));
+        }
+        let open = numbers.iter().copied().collect();
+        self.cancellings.push(Cancelling { request, open, stories: Vec::new(), is_late: false });
+        // The youngest goes first, because the end of an older duplicate would start it.
+        numbers.into_iter().rev().for_each(|number| self.answer(number, Answer::Cancelled));
     }
 
-    /// Ends a call that was cancelled during a commit which has had no effect. Returns whether it is such a call.
+    /// Takes the story of a call whose stage has ended, or `None` if the call has turned out to have a result.
+    pub(crate) fn note_for_cancellation(&mut self, number: CallNumber, ended: Option<&Story>) {
+        let Some(index) = self.cancellings.iter().position(|order| order.open.contains(&number))
+        else {
+            return;
+        };
+        let story = ended.cloned().or_else(|| self.story_of(number));
+        let order = &mut self.cancellings[index];
+        order.open.remove(&number);
+        order.is_late |= !ended.is_some_and(|story| {
+            matches!(story.state, Fate::Ended { outcome: Outcome::Cancelled, .. })
+        });
+        order.stories.extend(story);
+        if order.open.is_empty() {
+            let Cancelling { request, mut stories, is_late, .. } = self.cancellings.remove(index);
+            stories.sort_by_key(|story| story.arrived_at);
+            let cancellation = match is_late {
+                true => Cancellation::MayCommit(stories),
+                false => Cancellation::Cancelled(stories),
+            };
+            self.reply(request, Reply::Cancelled(cancellation));
+        }
+    }
+
+    /// Ends a call that was cancelled while it waited for the store. Returns whether it is such a call.
     pub(crate) fn end_if_cancelled(&mut self, number: CallNumber) -> bool {
         let call = self.calls.get(number);
         let is_cancelled =

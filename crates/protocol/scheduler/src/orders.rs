@@ -91,10 +91,10 @@ impl Orders {
         own.map(|(number, order)| (*number, &order.work))
     }
 
-    /// The reads of the catalog never end, so they do not count.
+    /// Routine errands never end, so they do not count.
     pub(crate) fn is_idle(&self) -> bool {
         let is_routine =
-            |order: &Order| matches!(&order.work, Work::Errand(errand) if errand.reads_catalog());
+            |order: &Order| matches!(&order.work, Work::Errand(errand) if errand.is_routine());
         self.open.values().all(is_routine)
     }
 }

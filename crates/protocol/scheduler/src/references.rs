@@ -122,7 +122,7 @@ impl Scheduler {
         // Only its own call writes a future.
         if self.calls.with_future(&wait.key).is_none() {
             // The call that writes the key may be further back in the same batch.
-            return self.enter_backlog(number, End::Back);
+            return self.end_pause(number, End::Back);
         }
         if let Some(wait) = self.references.remove(number) {
             self.continue_wait(number, wait);
@@ -135,7 +135,7 @@ impl Scheduler {
         let waiting: Vec<_> = self.references.by_key.range(range).map(|(_, call)| *call).collect();
         for number in waiting.into_iter().rev() {
             if self.end_wait_for_key(number, true) {
-                self.enter_backlog(number, End::Front);
+                self.end_pause(number, End::Front);
             }
         }
     }

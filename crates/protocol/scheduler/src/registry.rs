@@ -81,7 +81,7 @@ pub(crate) fn registrations_in(response: TransactResponse) -> Vec<Option<Registr
     entries.chunks(PREFIXES.len()).map(|keys| keys.iter().find_map(registration)).collect()
 }
 
-pub(crate) fn unknown_function(name: &str) -> String {
+fn unknown_function(name: &str) -> String {
     format!("the function {:?} is not registered", abbreviated(name))
 }
 
@@ -128,6 +128,17 @@ impl Scheduler {
                 self.refuse(request, CloudburstError::Execution, why);
             }
         }
+    }
+
+    /// Takes the read of a function's [`function_keys`].
+    pub(crate) fn keep_function(
+        &mut self,
+        name: &str,
+        read: Result<TransactResponse, Failure>,
+    ) -> Result<Arc<Dag>, String> {
+        let found = registrations_in(read.map_err(|failure| failure.detail)?).pop().flatten();
+        let found = found.ok_or_else(|| unknown_function(name))?;
+        Ok(self.registry.keep(self.now, name, found))
     }
 
     pub(crate) fn list_functions(&mut self, request: RequestId, prefix: String) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use aft_api::v1::Failure;
 use aft_api::{ErrorCode, FAULTS_OF_PROGRAM};
+use aft_calls::FaultKind;
 use aft_core::abbreviated;
 use aft_storage::StorageError;
 use fastrand::Rng;
@@ -149,7 +150,7 @@ impl Scheduler {
         } else if failure.error_code() == ErrorCode::IdReused {
             let why = "a call with other arguments has taken effect under this client_id; unless this call repeats that one, give \
                        each call an id of its own, or start the schedulers with --client-id client";
-            self.answer(number, Answer::Error(why.to_owned()));
+            self.answer(number, Answer::Failed(FaultKind::IdReused, why.to_owned()));
         } else {
             self.answer(number, Answer::Error(failure.detail.clone()));
         }
@@ -176,7 +177,7 @@ impl Scheduler {
         let Some(call) = self.calls.get_mut(number) else { return };
         let conflicts = &mut call.retries.conflicts;
         if conflicts.add(self.now, self.config.deadline, CONFLICTS_MIN) {
-            return self.give_up(number, why);
+            return self.give_up(number, FaultKind::Conflict, why);
         }
         let is_spinning = conflicts.count >= CONFLICTS_MIN;
         self.join_line(number);
@@ -212,7 +213,7 @@ impl Scheduler {
     fn count_failure(&mut self, number: CallNumber, why: &str) -> Option<u32> {
         let call = self.calls.get_mut(number)?;
         if call.retries.failures.add(self.now, self.config.deadline, FAILURES_MIN) {
-            self.give_up(number, why);
+            self.give_up(number, FaultKind::Unavailable, why);
             return None;
         }
         call.note_setback(why, "");
@@ -236,20 +237,23 @@ impl Scheduler {
         *crashes += 1;
         let why = format!("an executor has died in the function {:?}", abbreviated(function));
         if *crashes >= CRASHES_MAX {
-            return self.give_up(placement.call, &why);
+            return self.give_up(placement.call, FaultKind::Other, &why);
         }
         call.note_setback(&why, "");
         log_retry(call, &why);
         self.make_ready(placement.call, placement.step);
     }
 
-    fn give_up(&mut self, number: CallNumber, why: &str) {
+    fn give_up(&mut self, number: CallNumber, kind: FaultKind, why: &str) {
         let Some(Retries { crashes, conflicts, failures, .. }) =
             self.calls.get(number).map(|call| &call.retries)
         else {
             return;
         };
         let attempts = crashes.values().sum::<u32>() + conflicts.count + failures.count;
-        self.answer(number, Answer::Error(format!("gave up after {attempts} attempts: {why}")));
+        self.answer(
+            number,
+            Answer::Failed(kind, format!("gave up after {attempts} attempts: {why}")),
+        );
     }
 }

@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use aft_api::v1::{Entry, Merge};
+use aft_api::v1::{self, Entry, Merge};
 use aft_calls::{
-    CloudburstError, Dag, DagCall, DirectResponse, Function, FunctionCall, GenericResponse, Names,
-    Release, Rollback, ToScheduler, ToSidecar, to_scheduler,
+    CallResult, CloudburstError, Dag, DagCall, DirectResponse, Fault, Function, FunctionCall,
+    GenericResponse, Names, Release, Rollback, ToScheduler, ToSidecar, to_scheduler,
 };
 use aft_core::Set;
 use aft_core::timers::Timers;
@@ -20,16 +20,23 @@ use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::deploying::Trials;
 use crate::directory::Directory;
-use crate::errands::{Errand, Errands};
+use crate::errands::{Errand, Errands, milliseconds};
+use crate::intake::Requester;
+use crate::journal::Journal;
 use crate::line::Line;
 use crate::locality::Locality;
 use crate::needs::Announcements;
+use crate::operating::Cancelling;
 use crate::orders::Orders;
 use crate::references::References;
 use crate::registry::Registry;
 use crate::running::ReadyFunctions;
 use crate::session::Session;
-use crate::views::Story;
+use crate::stages::Loading;
+use crate::stopping::Phase;
+use crate::takeovers::Takeovers;
+use crate::views::{Cancellation, Story};
+use crate::watching::Watches;
 
 /// How often the scheduler looks for lost work and silent sidecars.
 const CHECK_EACH: Duration = Duration::from_millis(250);
@@ -58,6 +65,30 @@ pub enum Request {
     CallFunction(FunctionCall),
     /// Calls a DAG.
     CallDag(DagCall),
+    /// Calls a DAG directly, without a response address. The reply is [`Reply::Result`], or a refusal as for the others.
+    Invoke(DagCall),
+    /// Waits for the end of a call, which may be at any scheduler. The reply is [`Reply::Awaited`].
+    Await {
+        /// The key of its future.
+        future: String,
+        /// The longest wait.
+        patience: Duration,
+    },
+    /// Cancels the call with this id, `client_id` or output key. The reply is [`Reply::Cancelled`].
+    Cancel(String),
+    /// Reads keys atomically. The reply is [`Reply::Entries`].
+    Read(Vec<String>),
+    /// Asks for the id of a write. The reply is [`Reply::NextId`], as for a write.
+    NewId,
+    /// Changes keys and adds to sets in one commit.
+    Write {
+        /// All requests with this id take effect once. Empty if the client does not repeat the request.
+        id: String,
+        /// The puts and deletions.
+        changes: Vec<v1::Change>,
+        /// The additions to sets.
+        merges: Vec<Merge>,
+    },
     /// Lists the functions whose names begin with this text. The reply is [`Reply::Names`].
     List(String),
     /// Reads a key, which may be that of a future. The reply is [`Reply::Entry`].
@@ -90,6 +121,32 @@ pub enum Reply {
     Written(Result<(), String>),
     /// The number of the current version, or why nothing has changed.
     Deployed(Result<u32, String>),
+    /// The end of a direct call.
+    Result {
+        /// The id of the call.
+        call_id: String,
+        /// Its result or its fault.
+        result: CallResult,
+    },
+    /// What has become of a future.
+    Awaited(Awaited),
+    /// A cancellation is confirmed only when it is in the store.
+    Cancelled(Cancellation),
+    /// One entry for each key.
+    Entries(Result<Vec<Entry>, Fault>),
+    /// The id for the client's next write. It may be empty.
+    NextId(Result<String, Fault>),
+}
+
+/// What has become of a future.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Awaited {
+    /// The call has ended.
+    Ended(CallResult),
+    /// The call has not ended, or the store has not answered.
+    Pending,
+    /// The future has expired, or has never existed.
+    Unknown,
 }
 
 impl Reply {
@@ -160,6 +217,12 @@ pub struct Scheduler {
     /// Whether executors have ever named a further scheduler.
     pub(crate) has_peers: bool,
     pub(crate) calls: Calls,
+    pub(crate) loading: Loading,
+    pub(crate) journal: Journal,
+    pub(crate) watches: Watches,
+    pub(crate) takeovers: Takeovers,
+    pub(crate) cancellings: Vec<Cancelling>,
+    pub(crate) phase: Phase,
     pub(crate) backlog: Backlog,
     pub(crate) line: Line,
     pub(crate) references: References,
@@ -195,6 +258,12 @@ impl Scheduler {
             unbatched: Set::default(),
             has_peers: false,
             calls: Calls::default(),
+            loading: Loading::new(),
+            journal: Journal::new(random.u128(..)),
+            watches: Watches::default(),
+            takeovers: Takeovers::default(),
+            cancellings: Vec::new(),
+            phase: Phase::Serving,
             backlog: Backlog::default(),
             line: Line::default(),
             references: References::default(),
@@ -228,14 +297,14 @@ impl Scheduler {
     /// The number of requests that wait, but for accepted calls.
     pub(crate) fn waiting(&self) -> usize {
         let for_dags = self.directory.parked() + self.trials.len() + self.changes.len();
-        // Those that wait for a read of the catalog are counted as parked.
-        self.errands.len() - usize::from(self.directory.is_reading()) + self.waiters + for_dags
+        self.errands.len() + self.waiters + for_dags
     }
 
     /// Whether the scheduler keeps nothing of any call or request.
     pub fn is_idle(&self) -> bool {
         self.calls.len() + self.waiting() == 0
             && self.orders.is_idle()
+            && self.takeovers.is_empty()
             && self.line.is_empty()
             && self.references.is_empty()
     }
@@ -250,7 +319,19 @@ impl Scheduler {
                 self.queue_change(Change { request: id, edit: Edit::Delete(name), encoded: None })
             }
             Request::CallFunction(call) => self.call_function(id, call),
-            Request::CallDag(call) => self.call_dag(id, call),
+            Request::CallDag(call) => {
+                self.call_dag(Requester { request: id, takes_result: false }, call)
+            }
+            Request::Invoke(call) => {
+                self.call_dag(Requester { request: id, takes_result: true }, call)
+            }
+            Request::Await { future, patience } => self.await_future(id, future, patience),
+            Request::Cancel(name) => self.cancel(id, &name),
+            Request::Read(keys) => self.read_objects(id, keys),
+            Request::NewId => self.make_id(id),
+            Request::Write { id: once, changes, merges } => {
+                self.write_objects(id, once, changes, merges)
+            }
             Request::List(prefix) => self.list_functions(id, prefix),
             Request::Get(key) => self.get_object(id, key),
             Request::Put { key, value } => self.put_object(id, key, value),
@@ -284,7 +365,7 @@ impl Scheduler {
         self.now = now;
         while let Some(timer) = self.timers.pop_due(now) {
             match timer {
-                Timer::Retry(call) => self.enter_backlog(call, End::Front),
+                Timer::Retry(call) => self.end_pause(call, End::Front),
                 Timer::Reference(call) => self.look_for_key(call),
                 Timer::Reservation(call, attempt) => self.end_reservation(call, attempt),
                 Timer::Waiter(call, request) => self.end_wait(call, request),
@@ -304,6 +385,8 @@ impl Scheduler {
             self.check_errands();
             self.check_trials();
             self.check_directory();
+            self.check_journals();
+            self.check_stop();
             self.warn_without_executors();
             self.check_for_executors();
         }
@@ -327,6 +410,8 @@ impl Scheduler {
         // A deployment goes first, since calls may keep all executors occupied.
         self.dispatch_loads();
         self.dispatch_functions();
+        self.write_journal();
+        self.continue_takeovers();
         self.dispatch_errands();
     }
 
@@ -340,7 +425,7 @@ impl Scheduler {
 
     /// A time of the driver's clock in milliseconds since the Unix epoch.
     pub(crate) fn unix_ms(&self, time: Duration) -> u64 {
-        u64::try_from((self.config.epoch + time).as_millis()).unwrap_or(u64::MAX)
+        milliseconds(self.config.epoch + time)
     }
 
     /// Says that a request has had no effect. Cloudburst's client shows little but the number, so the log has the words.

@@ -21,12 +21,14 @@ pub(crate) struct Session {
     tokens: Vec<Cumulative>,
     /// Until then, a node may lack a commit for which there is no token.
     incomplete_until: Duration,
+    /// The same, but only for the commits that this scheduler has heard of.
+    own_incomplete_until: Duration,
 }
 
 impl Session {
     pub(crate) fn new(now: Duration) -> Self {
         // The tokens of an earlier scheduler have gone with it.
-        Self { tokens: Vec::new(), incomplete_until: now + SESSION_KEPT }
+        Self { tokens: Vec::new(), incomplete_until: now + SESSION_KEPT, own_incomplete_until: now }
     }
 
     /// Adds the token of a commit. A commit without writes has an empty one.
@@ -52,16 +54,22 @@ impl Session {
 
     /// Notes that other schedulers answer calls, whose commits this one never hears of.
     pub(crate) fn share(&mut self) {
-        self.miss(Duration::MAX);
+        self.incomplete_until = Duration::MAX;
     }
 
     fn miss(&mut self, until: Duration) {
         self.incomplete_until = self.incomplete_until.max(until);
+        self.own_incomplete_until = until;
     }
 
     /// The tokens with which a request sees all answered commits. `None` if it needs a fresh read for that.
     pub(crate) fn tokens(&self, now: Duration) -> Option<Vec<Bytes>> {
+        self.own_tokens(now).filter(|_| now >= self.incomplete_until)
+    }
+
+    /// The same for a request that needs to see only the commits of this scheduler.
+    pub(crate) fn own_tokens(&self, now: Duration) -> Option<Vec<Bytes>> {
         let kept = self.tokens.iter().filter(|kept| now < kept.until);
-        (now >= self.incomplete_until).then(|| kept.map(|kept| kept.token.clone()).collect())
+        (now >= self.own_incomplete_until).then(|| kept.map(|kept| kept.token.clone()).collect())
     }
 }

@@ -49,7 +49,7 @@ impl Call {
             version: self.version,
             client_id: shortened(&self.client_id),
             output_key: shortened(self.output_key()),
-            is_continuation: self.is_continuation,
+            is_continuation: self.stage > 0,
             arrived_at: self.arrived_at,
             attempt_count: self.retries.attempts,
             attempts,
@@ -63,8 +63,12 @@ impl Call {
 
     /// Whether the call's id has committed, or may do so without a further order.
     pub(crate) fn may_commit(&self) -> bool {
-        self.retries.has_committed
-            || matches!(self.state, CallState::Committing(_) | CallState::Answering)
+        self.retries.has_committed || self.is_ending()
+    }
+
+    /// Whether the call waits for the store to say how it ends.
+    pub(crate) fn is_ending(&self) -> bool {
+        matches!(self.state, CallState::Committing(_) | CallState::Answering)
     }
 }
 
@@ -177,6 +181,7 @@ impl Scheduler {
         }
         let text = match state {
             _ if self.cluster.executors() == 0 => "waits, because the scheduler has no executor",
+            CallState::Loading => "waits for its code to be read from the store",
             CallState::Backlog if !self.cluster.has_ready_executor() => {
                 "waits in the backlog, because no sidecar can reach the store"
             }

@@ -30,7 +30,8 @@ impl Attempt {
         Run {
             task: Some(self.task_of(call, step)),
             tokens: tokens.iter().map(|token| token.to_string()).collect(),
-            id: call.once.as_ref().map(|once| once.id.clone()).unwrap_or_default(),
+            id: call.transaction_id().unwrap_or_default(),
+            is_generated: call.once.is_none() && call.record.is_some(),
             branch: if is_branch { branch_name(dag, step) } else { String::new() },
             handover: handover.into(),
             token_chars_max: plan.token_chars_max,

@@ -13,7 +13,7 @@ pub struct Subject {
 }
 
 /// All that is known of one call.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Story {
     /// The id, which is also the key of the future.
     pub id: String,
@@ -38,7 +38,7 @@ pub struct Story {
 }
 
 /// Where a call is, or how it has ended.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fate {
     /// The call has not ended.
     Unfinished {
@@ -74,7 +74,7 @@ pub enum Outcome {
 }
 
 /// The error of a call.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CallError {
     /// As the caller has got it, without `ERROR: `.
     pub text: String,
@@ -87,7 +87,7 @@ pub struct CallError {
 }
 
 /// One attempt of a call.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AttemptStory {
     /// Counts from 1.
     pub number: u32,
@@ -104,7 +104,7 @@ pub struct AttemptStory {
 }
 
 /// One run of a function.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunStory {
     /// The name of the function.
     pub function: Arc<str>,
@@ -177,7 +177,7 @@ pub struct VersionView {
 }
 
 /// What has come of an order to cancel.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Cancellation {
     /// No unfinished call has the name.
     NotFound,
@@ -185,6 +185,6 @@ pub enum Cancellation {
     Ambiguous(usize),
     /// The call and its duplicates will never commit. Their stories are among the outputs, too.
     Cancelled(Vec<Story>),
-    /// A commit is in progress. The call is cancelled if that fails.
+    /// A commit is in progress, and the call is cancelled if that fails. Or the call has ended in another way.
     MayCommit(Vec<Story>),
 }

@@ -904,14 +904,15 @@ impl Handover {
 /// A request on the scheduler's port 5012. Port 5001 takes it, too, as a Registration, because a load balancer in front of the
 /// schedulers forwards only Cloudburst's ports. Each command gets one CommandReply within about a second, so a longer silence means
 /// that the scheduler is dead or paused. A DEALER socket may have many commands in progress: the frames in front of the empty one
-/// come back with the reply. It must read its replies, because the scheduler drops those beyond 1,000 that it cannot send.
+/// come back with the reply. It must read its replies, because the scheduler drops those beyond 20,000 that it cannot send.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Command {
-    /// A random name of 16 bytes. `versions`, `calls`, `wait`, `drain`, `finish` and `ping` need none, and are repeated while they are
-    /// PENDING, as is `future`. While any other command is PENDING, the client sends `follow` with its ticket to the same scheduler.
+    /// A random name of 16 bytes. `versions`, `calls`, `wait`, `drain`, `finish` and `ping` need none. They and `future` are repeated
+    /// while they are PENDING. While any other command is PENDING, the client sends `follow` with its ticket to the same scheduler.
     ///
-    /// A command with a ticket that the scheduler knows is taken for `follow`, so a further attempt needs a new ticket. After its
-    /// command has ended, a ticket is known for 10 s, and for 10 minutes after a change of DAGs, unless memory is short.
+    /// A command with a ticket that the scheduler knows is taken for `follow`, so a further attempt needs a new ticket. Unless memory
+    /// is short, a reply waits a minute for `follow`. Once it is sent, it stays for 10 s after a call or a write, for 10 minutes after
+    /// another change, and not at all after a command that only reads.
     #[prost(bytes = "bytes", tag = "1")]
     pub ticket: ::prost::bytes::Bytes,
     #[prost(
@@ -949,13 +950,13 @@ pub mod command {
         #[prost(message, tag = "10")]
         Finish(super::Finish),
         /// DONE at once, or FAILED with UNAVAILABLE if the scheduler is stopping. A call that gets no reply is in doubt, so a client
-        /// sends this first to a scheduler that may be dead, paused or stopping.
+        /// sends this first to a scheduler that may be dead, paused or stopping. One that stops answers for 0.5 s after its last DONE.
         #[prost(message, tag = "12")]
         Ping(::aft_api::v1::Mark),
-        /// A direct call. DONE with `call_id` and `result` when it has ended, also with a fault. It has no `response_address`.
+        /// A direct call. DONE with `call_id` and `result` when it has ended, also with a fault. `response_address` is ignored.
         #[prost(message, tag = "13")]
         Invoke(super::DagCall),
-        /// A call with a future. DONE with `call_id` when it is stored. It has no `response_address`.
+        /// A call with a future. DONE with `call_id` when it is stored. `response_address` is ignored.
         #[prost(message, tag = "14")]
         CallDag(super::DagCall),
         /// The same for a single function.
@@ -1054,6 +1055,9 @@ pub struct CommandReply {
     pub next_id: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "2010")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// After `ping`: the calls with one `client_id` take effect once, so such a call may be repeated when it is in doubt.
+    #[prost(bool, tag = "2011")]
+    pub deduplicates: bool,
 }
 /// The DAGs of an application, with their code. They become current together. The store has this message, of at most 32 MiB.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1151,4 +1155,68 @@ impl CommandState {
             _ => None,
         }
     }
+}
+/// The record of a call with a future, under `_aft.cloudburst/call/UUID`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct StoredCall {
+    /// The key of the future, which ends with that UUID.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// 0 for the DAG that was called, and one more for each continuation.
+    #[prost(uint32, tag = "2")]
+    pub stage: u32,
+    #[prost(message, optional, tag = "3")]
+    pub call: ::core::option::Option<DagCall>,
+    /// The release that has the DAG. Empty for a single function, and if a continuation names a DAG that was not known.
+    #[prost(string, tag = "4")]
+    pub release: ::prost::alloc::string::String,
+    /// 0 unless the DAG is deployed.
+    #[prost(uint32, tag = "5")]
+    pub version: u32,
+    /// `call.name` is that of a single function.
+    #[prost(bool, tag = "6")]
+    pub is_function: bool,
+    /// Of a continuation: the result of the DAG before.
+    #[prost(message, optional, tag = "7")]
+    pub carried: ::core::option::Option<Value>,
+    /// The transaction id that derives from the `client_id`. Empty for none.
+    #[prost(string, tag = "8")]
+    pub transaction_id: ::prost::alloc::string::String,
+    /// The lifetime of the future. 0 for no limit.
+    #[prost(uint64, tag = "9")]
+    pub lifetime_ms: u64,
+}
+/// What a scheduler says of a journal. The process that has begun the journal writes `_aft.cloudburst/journal/NAME`, and a scheduler
+/// that has taken it over writes `_aft.cloudburst/takeover/NAME`.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct JournalState {
+    /// The name of the writer's own journal.
+    #[prost(string, tag = "1")]
+    pub keeper: ::prost::alloc::string::String,
+    /// The `--ip` of the writer.
+    #[prost(string, tag = "2")]
+    pub address: ::prost::alloc::string::String,
+    /// Rises with each write, which shows that the writer is alive.
+    #[prost(uint64, tag = "3")]
+    pub beat: u64,
+    /// Of a takeover: the `beat` of the owner's state from which it has begun. After a later one, the takeover is void.
+    #[prost(uint64, tag = "4")]
+    pub owners_beat: u64,
+    /// The calls of a journal count from 0. The numbers of all that have not ended lie in these ranges.
+    #[prost(message, repeated, tag = "5")]
+    pub unfinished: ::prost::alloc::vec::Vec<NumberRange>,
+    /// The size of the largest record.
+    #[prost(uint64, tag = "6")]
+    pub largest_bytes: u64,
+    /// The writer has stopped, so nobody needs to wait for it.
+    #[prost(bool, tag = "7")]
+    pub is_released: bool,
+}
+/// The numbers from `start` up to `end`, without `end`.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NumberRange {
+    #[prost(uint64, tag = "1")]
+    pub start: u64,
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
 }
