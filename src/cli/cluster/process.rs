@@ -19,7 +19,7 @@ const REDIS_READY: &str = "Ready to accept connections";
 pub(super) const LOG_FILE: &str = "log";
 /// How long a daemon may take to start. A sidecar itself waits up to 30 s for its store.
 pub(super) const READY_WITHIN: Duration = Duration::from_secs(90);
-/// How long a daemon may take to end after a signal. A scheduler needs up to 13 s.
+/// How long a daemon may take to end after a signal. A scheduler needs up to 15 s.
 const ENDED_WITHIN: Duration = Duration::from_secs(30);
 const POLL_EACH: Duration = Duration::from_millis(20);
 /// Number of lines of a log that an error quotes.
