@@ -145,9 +145,9 @@ impl Scheduler {
     }
 
     pub(crate) fn write_journal(&mut self) {
-        let is_released = self.is_releasing();
+        let releases = self.is_releasing();
         let journal = &mut self.journal;
-        if !journal.is_due(self.now, is_released) {
+        if !journal.is_due(self.now, releases) {
             return;
         }
         journal.is_writing = true;
@@ -159,6 +159,9 @@ impl Scheduler {
                 Purpose::ListJournal,
             ));
         }
+        let group = journal.next_group();
+        // Nobody looks at a released journal again once its calls have ended, so no record may follow.
+        let is_released = releases && journal.unwritten.is_empty();
         journal.beat += 1;
         journal.beat_at = self.now + BEAT_EACH;
         journal.was_busy = !journal.unfinished.is_empty() && !is_released;
@@ -172,7 +175,6 @@ impl Scheduler {
             is_released,
             ..JournalState::default()
         };
-        let group = journal.next_group();
         let [key, _] = journal_keys(&journal.name);
         let records =
             group.iter().map(|record| change(record.key.clone(), record.value.clone(), None));
