@@ -14,7 +14,7 @@ if __name__ == "__main__":
         packages=["aft_cloudburst", *(f"aft_cloudburst.{name}" for name in setuptools.find_packages())],
         package_dir={"aft_cloudburst": "."},
         package_data={"aft_cloudburst": ["py.typed"]},
-        install_requires=["protobuf>=3.6.1", "pyzmq>=17.1.2"],
-        # Cloudburst's images have both. An executor on a machine without Cloudburst needs them, too.
-        extras_require={"executor": ["cloudpickle>=0.6.1", "PyYAML>=5.1.2"]},
+        install_requires=["cloudpickle>=0.6.1", "protobuf>=3.6.1", "pyzmq>=17.1.2"],
+        # For Cloudburst's configuration file in YAML.
+        extras_require={"executor": ["PyYAML>=5.1.2"]},
     )

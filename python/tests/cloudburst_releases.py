@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import aft_cloudburst
-from aft_cloudburst._client import channel
+from aft_cloudburst._client import messages
 
 OLD_PYTHON = os.environ.get("AFT_TEST_PYTHON36")
 needs_old_python = pytest.mark.skipif(not OLD_PYTHON, reason="AFT_TEST_PYTHON36 names no Python 3.6")
@@ -35,7 +35,7 @@ def get(name): return client.load(file(name).read_bytes())
 """
 _EXECUTOR = """\
 import os, pathlib, tempfile
-from aft_cloudburst._client.channel import Release
+from aft_cloudburst._client.messages import Release
 from aft_cloudburst._code import loading, pickles, source
 def file(name): return pathlib.Path(os.environ["FILES"], name)
 class Function:
@@ -86,7 +86,7 @@ class Project:
         return self.run(["-c", _EXECUTOR + textwrap.dedent(text)], self.files, **options)
 
     def release(self):
-        return channel.Release.FromString((self.files / "release").read_bytes())
+        return messages.Release.FromString((self.files / "release").read_bytes())
 
     def run(self, arguments, directory, python=None, fails=False, **variables):
         """Returns the output, or with `fails` the last line of the error."""

@@ -8,7 +8,7 @@ import sysconfig
 import pytest
 
 from aft_cloudburst.__main__ import main
-from aft_cloudburst._client import channel
+from aft_cloudburst._client import channel, messages
 
 CONF = {"ip": "10.0.0.9", "scheduler": {"routing_address": "balancer", "policy": "random"}}
 
@@ -124,8 +124,8 @@ def test_an_operation_sends_its_command_and_prints_the_reply(
     run, monkeypatch, capsys, words, command, printed
 ):
     def run_at(scheduler, sent, _timeout_s):
-        assert (scheduler, sent) == ("10.0.0.9", channel.Command(**command))
-        return channel.CommandReply(text="table", json="[]")
+        assert (scheduler, sent) == ("10.0.0.9", messages.Command(**command))
+        return messages.CommandReply(text="table", json="[]")
 
     monkeypatch.setattr(channel, "run_at", run_at)
     run(words)

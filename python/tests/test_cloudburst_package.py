@@ -13,9 +13,9 @@ import pytest
 from google.protobuf import descriptor_pb2
 
 import aft
-from aft_cloudburst._client import anna_messages, channel
+from aft_cloudburst._client import messages as client_messages
 from aft_cloudburst._code import messages as code_messages
-from aft_cloudburst._protocol import wire
+from aft_cloudburst._protocol import stored, wire
 from aft_cloudburst._runner import messages
 from aft_cloudburst._version import VERSION
 
@@ -27,6 +27,7 @@ MAY_IMPORT = {
     "_code": {"_protocol"},
     "_runner": {"_protocol", "_code"},
     "_client": {"_protocol", "_code"},
+    "testing": {"_client", "_commands"},
     "_commands": {"_client", "_runner"},
 }
 
@@ -79,16 +80,16 @@ def test_the_messages_are_those_of_the_proto_files(tmp_path):
             return field.name, field.number, field.label, field.TYPE_INT32, ""
         return field.name, field.number, field.label, field.type, field.type_name.rpartition(".")[2]
 
-    for module in (messages, code_messages, channel, anna_messages):
+    for module in (messages, code_messages, client_messages):
         for name, made in wire.classes_of(f"test_{module.__name__}", module.SCHEMA).items():
             ours = descriptor_pb2.DescriptorProto()
             made.DESCRIPTOR.CopyToProto(ours)
             # Several packages may have a message of this name.
             forms = [set(map(form_of, message.field)) for message in defined if message.name == name]
             assert any(set(map(form_of, ours.field)) <= form for form in forms), name
-    (states,) = [enum for file in files for enum in file.enum_type if enum.name == "CommandState"]
-    for value in states.value:
-        assert getattr(channel, value.name.removeprefix("COMMAND_STATE_")) == value.number
-    (encodings,) = [enum for file in files for enum in file.enum_type if enum.name == "Encoding"]
-    for value in encodings.value:
-        assert getattr(messages, value.name) == value.number
+    enums = {enum.name: enum.value for file in files for enum in file.enum_type}
+    for name, prefix in [("CommandState", "COMMAND_STATE_"), ("FaultKind", "FAULT_KIND_")]:
+        for value in enums[name]:
+            assert getattr(client_messages, value.name.removeprefix(prefix)) == value.number
+    for value in enums["Encoding"]:
+        assert getattr(stored, value.name) == value.number

@@ -13,7 +13,8 @@ from types import ModuleType
 import cloudpickle
 import pytest
 
-from aft_cloudburst._runner.messages import LATTICES, SET, KeyValuePair, Value
+from aft_cloudburst._protocol.stored import LATTICES, SET, KeyValuePair
+from aft_cloudburst._runner.messages import Value
 from tests import runner_functions as functions
 from tests.runner_sidecar import SETUPS, Scene, changes_of, decoded, encoded, merges_of, stored
 

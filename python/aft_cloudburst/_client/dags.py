@@ -36,7 +36,7 @@ class Dag:
         self.connections = [_pair(connection) for connection in connections]
         self._check_graph()
         for name, function in self.functions.items():
-            _check_function(name, function)
+            check_function(name, function)
         self.gpu_functions = self._known("gpu_functions", gpu_functions)
         self.batching_functions = self._known("batching_functions", batching_functions)
         self.invalid_results = _lists_of_results({} if invalid_results is None else invalid_results)
@@ -82,7 +82,8 @@ def _pair(connection: Any) -> Tuple[str, str]:
     return connection[0], connection[1]
 
 
-def _check_function(name: str, function: Any) -> None:
+def check_function(name: str, function: Any) -> None:
+    """Raise ``TypeError`` unless an executor could run this."""
     is_pair = isinstance(function, tuple) and len(function) == 2
     is_class = is_pair and isinstance(function[0], type) and isinstance(function[1], tuple)
     is_function = callable(function) and not isinstance(function, type)

@@ -1,13 +1,15 @@
-"""Deploys an application, lists its versions, and rolls it back."""
+"""Deploys and rolls back through a ``Client``, or through Cloudburst's own connection."""
 
-import json
-from typing import Any, Dict, Iterable, List, Mapping, Optional, Sequence
+from typing import Any, Callable, Dict, Iterable, List, Mapping, Optional, Sequence, TypeVar
 
-from . import channel
+from .bridge import refusing_with
+from .client import Client
 from .dags import Dag, check_name
-from .release import make_release
+from .operations import Operations
+from .patches import bridge_of
+from .steps import Steps
 
-_VERSION_MAX = 2**32 - 1
+T = TypeVar("T")
 
 
 def deploy(
@@ -49,16 +51,7 @@ def deploy_application(
     Raises ``ValueError`` or ``TypeError`` for what cannot be deployed, before anything is sent. Raises
     ``RuntimeError`` with the cause if the deployment fails, in which case the earlier version stays.
     """
-    check_name(name)
-    if not (isinstance(dags, Mapping) and all(isinstance(dag, Dag) for dag in dags.values())):
-        raise TypeError("dags must be a dict that has each aft_cloudburst.Dag under its name")
-    if not dags:
-        raise ValueError("an application needs at least one DAG; delete_dag removes the last one")
-    for dag_name in dags:
-        check_name(dag_name)
-    command = channel.Command(deploy=make_release(name, dags, include))
-    number: int = channel.run(connection, command).version
-    return number
+    return _run(connection, lambda operations: operations.deploy(name, dags, include, None))
 
 
 def versions(connection: Any, name: str) -> List[Dict[str, Any]]:
@@ -66,10 +59,7 @@ def versions(connection: Any, name: str) -> List[Dict[str, Any]]:
 
     Each is a dict with ``application``, ``version``, ``is_current``, ``dags`` and ``deployed``.
     """
-    check_name(name)
-    reply = channel.run(connection, channel.Command(versions=name))
-    listed: List[Dict[str, Any]] = json.loads(reply.json)["versions"]
-    return listed
+    return _run(connection, lambda operations: operations.versions(name, None))
 
 
 def rollback(connection: Any, name: str, version: Optional[int] = None) -> int:
@@ -78,11 +68,18 @@ def rollback(connection: Any, name: str, version: Optional[int] = None) -> int:
     By default, that is the version which was current before the present one. Raises ``RuntimeError``
     with the cause if there is no such version, or if the executors cannot load it.
     """
-    check_name(name)
-    if version is not None and type(version) is not int:
-        raise TypeError(f"version must be a number, and not {version!r:.100}")
-    if version is not None and not 0 < version <= _VERSION_MAX:
-        raise ValueError(f"there is no version {version}; versions count from 1")
-    command = channel.Command(rollback=channel.Rollback(application=name, version=version))
-    number: int = channel.run(connection, command).version
-    return number
+    return _run(connection, lambda operations: operations.rollback(name, version, None))
+
+
+def _run(connection: Any, begin: Callable[[Operations], Steps[T]]) -> T:
+    if isinstance(connection, Client):
+        return connection._transport.run(begin(connection._operations))
+    if not hasattr(connection, "service_addr"):
+        raise TypeError(
+            "connection must be a Client or a CloudburstConnection; an AsyncClient has its own methods"
+        )
+    bridge = bridge_of(connection)
+    if bridge is None:
+        raise RuntimeError("the scheduler is Cloudburst's own, which has no deployments")
+    with refusing_with(RuntimeError):
+        return bridge.run(begin(bridge.operations))

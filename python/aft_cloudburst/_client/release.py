@@ -1,13 +1,15 @@
 """Builds the message ``Release`` from the DAGs of an application."""
 
+import functools
 import hashlib
 import json
-from typing import Any, Dict, Iterable, List, Mapping, Tuple
+from typing import Any, Callable, Dict, Iterable, List, Mapping, Tuple
 
 from .._code import source
 from .._code.messages import PYTHON, Code, has_bytecode
 from .._code.pickles import looks_pickled
-from . import channel
+from .._protocol.stored import ENCODING_STRING
+from . import messages
 from .code_digest import digest_of_code
 from .code_pickler import FunctionPickler
 from .dags import ISOLATIONS, Dag
@@ -15,7 +17,6 @@ from .source_files import SourceFiles
 
 #: How many of the largest parts an error names.
 _NAMED_PARTS = 5
-_ENCODING_STRING = 2
 #: The names of a DAG and of one of its functions.
 _Key = Tuple[str, str]
 
@@ -29,10 +30,12 @@ def make_release(application: str, dags: Mapping[str, Dag], include: Iterable[An
         archive = source.pack(files.read())
     pickler = FunctionPickler(files.modules)
     codes = _pickle(functions, pickler)
-    release = channel.Release(application=application, source=archive)
+    release = messages.Release(application=application, source=archive)
     # The order of a dict is no reason for a new version.
     for name in sorted(dags):
-        deployed = release.dags.add(dag=_graph(name, dags[name], pickler))
+        deployed = release.dags.add(
+            dag=graph_of(name, dags[name], functools.partial(_serialize, pickler))
+        )
         deployed.functions.extend(codes[name, key].SerializeToString() for key in dags[name].functions)
         isolation = dags[name].isolation
         if isolation is not None:
@@ -59,14 +62,15 @@ def _pickle(functions: Mapping[_Key, Any], pickler: FunctionPickler) -> Dict[_Ke
     return codes
 
 
-def _graph(name: str, dag: Dag, pickler: FunctionPickler) -> Any:
-    graph = channel.Dag(name=name)
+def graph_of(name: str, dag: Dag, serialize: Callable[[str, Any], bytes]) -> Any:
+    """Make the message ``Dag``. ``serialize`` gets a function's name, and one of its invalid results."""
+    graph = messages.Dag(name=name)
     for function in dag.functions:
         results = dag.invalid_results.get(function, ())
         graph.functions.add(
             name=function,
             is_conditional=function in dag.invalid_results,
-            invalid_results=[_serialize(function, result, pickler) for result in results],
+            invalid_results=[serialize(function, result) for result in results],
             needs_gpu=function in dag.gpu_functions,
             is_batching=function in dag.batching_functions,
         )
@@ -75,13 +79,13 @@ def _graph(name: str, dag: Dag, pickler: FunctionPickler) -> Any:
     return graph
 
 
-def _serialize(function: str, result: Any, pickler: FunctionPickler) -> bytes:
+def _serialize(pickler: FunctionPickler, function: str, result: Any) -> bytes:
     """Make the ``Value`` of an invalid result."""
     if type(result) is str:
-        value = channel.Value(body=result.encode(), encoding=_ENCODING_STRING)
+        value = messages.Value(body=result.encode(), encoding=ENCODING_STRING)
     else:
         body = result if type(result) is bytes else pickler.dump_result(function, result)
-        value = channel.Value(body=body)
+        value = messages.Value(body=body)
     serialized: bytes = value.SerializeToString()
     return serialized
 
@@ -100,7 +104,7 @@ def _digest(release: Any) -> bytes:
 def _describe(function: Any, serialized: bytes) -> List[Any]:
     code = Code.FromString(serialized)
     pickles = [code.body, *(spare.body for spare in code.spare_classes)]
-    results = [channel.Value.FromString(result) for result in function.invalid_results]
+    results = [messages.Value.FromString(result) for result in function.invalid_results]
     return [
         [function.name, function.is_conditional, function.needs_gpu, function.is_batching, code.python],
         [digest_of_code(pickled).hex() for pickled in pickles],

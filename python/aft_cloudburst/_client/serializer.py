@@ -9,8 +9,7 @@ from importlib.util import find_spec
 from typing import Any, Callable, NamedTuple
 
 from .._code import client
-from .anna_messages import KeyValuePair
-from .foreign_values import naming_keys
+from .._protocol.stored import KeyValuePair
 
 _AFT_MESSAGES = "cloudburst.shared.proto.aft_pb2"
 
@@ -37,7 +36,6 @@ def repair() -> None:
         serializer._load_numpy = _unpickle_array
     serializer._load_default = _load_pickle
     serializer.load = _raising(serializer.load)
-    serializer.load_lattice = naming_keys(serializer.load_lattice)
 
 
 def pickling_arrays(pickler: Any) -> Callable[[Any, Any], bytes]:

@@ -6,13 +6,13 @@ from . import pickles
 from .classes import ClientClasses
 from .messages import PYTHON, Code, has_bytecode
 
-_CLASSES = ClientClasses()
+CLASSES = ClientClasses()
 
 
 def load(body: bytes) -> Any:
     """Give the value of a pickle, with this program's own classes. Other bytes stay as they are."""
     try:
-        return pickles.loads(body, _CLASSES)
+        return pickles.loads(body, CLASSES)
     except Exception:
         if pickles.looks_pickled(body):
             raise

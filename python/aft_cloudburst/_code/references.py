@@ -19,13 +19,16 @@ sys.modules[_ALIAS] = sys.modules[__name__]
 
 
 class CloudburstReference:
-    """An argument that stands for the value of a key."""
+    """An argument that stands for the value of a key. Without ``deserialize``, for its bytes."""
 
     __module__ = _ALIAS
 
-    def __init__(self, key: str, deserialize: bool) -> None:
+    def __init__(self, key: str, deserialize: bool = True) -> None:
         self.key = key
         self.deserialize = deserialize
+
+    def __repr__(self) -> str:
+        return f"Reference({self.key!r}, {self.deserialize!r})"
 
 
 def may_have_references(pickled: bytes) -> bool:

@@ -3,6 +3,7 @@
 import functools
 import io
 import pickle
+import sys
 import types
 from typing import Any, Callable, ClassVar, Dict, Optional
 
@@ -90,7 +91,10 @@ class _Names:
             return self._helper(module, name, find_imported)
         if module == "builtins" and name == "__import__":
             return self._import
-        if module == references.CLOUDBURSTS_MODULE and self._classes.is_executor:
+        # Only a client that has imported Cloudburst gets Cloudburst's own class of references.
+        if module == references.CLOUDBURSTS_MODULE and (
+            self._classes.is_executor or module not in sys.modules
+        ):
             return getattr(references, name)
         try:
             return self._definition(module, name, find_imported)

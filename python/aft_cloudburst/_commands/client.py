@@ -6,7 +6,7 @@ import runpy
 import sys
 from typing import List
 
-from .._client.calls import set_default_timeout
+from .._client.patches import set_default_timeout
 from . import arguments
 
 

@@ -2,12 +2,14 @@
 
 import argparse
 import json
+import logging
 import os
 import signal
 import sys
 from typing import Any, Callable, Dict, List, NamedTuple, Optional
 
-from .._client import channel
+from .._client import channel, errors
+from .._client.messages import Command
 from . import arguments
 
 #: Adds the arguments of a command to its parser, parses the words, and fills the ``Command``.
@@ -26,17 +28,19 @@ def main(program: str, words: List[str]) -> None:
     """Send the command that the first word names. Exits with status 1 unless it succeeds."""
     verb, *rest = words
     operation = _OPERATIONS[verb]
-    command = channel.Command()
+    command = Command()
     parser = _parser(f"{program} {verb}", operation)
     try:
         options = operation.read(parser, rest, command)
     except ValueError:
         # protobuf takes only names in UTF-8.
         parser.error("a name is not valid UTF-8")
+    # The command's own error says what it has waited for.
+    logging.getLogger("aft_cloudburst").setLevel(logging.ERROR)
     try:
         reply = channel.run_at(options.scheduler, command, options.timeout)
-    except channel.CommandFailed as error:
-        if options.json and error.reply is not None and error.reply.json:
+    except errors.Error as error:
+        if options.json and isinstance(error, channel.CommandFailed) and error.reply.json:
             _print(error.reply.json)
         sys.exit(str(error))
     except KeyboardInterrupt:

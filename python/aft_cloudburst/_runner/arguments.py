@@ -2,9 +2,10 @@
 
 from typing import Any, Callable, Dict, Iterable, List, Tuple
 
+from .._code import values
 from .._code.references import CloudburstReference, may_have_references
-from . import futures, values
-from .store import Stored
+from .._protocol import futures
+from .._protocol.stored import Stored
 
 #: Reads the keys of references.
 Read = Callable[[List[str]], Dict[str, Stored]]

@@ -7,7 +7,8 @@ import time
 from collections import OrderedDict
 from typing import Any, Dict, List, NamedTuple, Optional
 
-from .store import Stored, stored_in
+from .._protocol.stored import Stored
+from .store import stored_in
 from .task_store import TaskStore
 
 _KEPT_BYTES_MIN = 1 << 20

@@ -3,11 +3,11 @@
 import threading
 from typing import Any, Callable, Dict, List, Optional, Tuple, TypeVar
 
-from .._code import pickles
-from . import values
+from .._code import pickles, values
+from .._protocol.stored import Stored
 from .options import Options
 from .outside_store import OutsideStore
-from .store import Store, Stored
+from .store import Store
 from .task_store import Closed, TaskStore
 
 T = TypeVar("T")

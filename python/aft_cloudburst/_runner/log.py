@@ -7,7 +7,7 @@ import logging
 import os
 import time
 
-from .interruptions import suppress_own
+from .._code.interruptions import suppress_own
 
 _STANDARD_ERROR = 2
 

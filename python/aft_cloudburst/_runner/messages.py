@@ -4,9 +4,6 @@ from .._protocol import wire
 
 #: The version of these messages.
 PROTOCOL = 1
-ENCODING_DEFAULT, ENCODING_NUMPY, ENCODING_STRING = 0, 1, 2
-#: Anna's types of lattices, as in ``Entry``.
-SET, SINGLE_CAUSAL, MULTI_CAUSAL, ORDERED_SET = 2, 3, 4, 5
 
 SCHEMA: wire.Schema = {
     "ExecutorRequest": [
@@ -100,26 +97,8 @@ SCHEMA: wire.Schema = {
     "Mark": [],
 }
 
-#: What other programs have put around a ``Value`` in the store.
-_STORED: wire.Schema = {
-    # Anna's lattices.
-    "SetValue": [("values", 1, "*bytes")],
-    "SingleKeyCausalValue": [("values", 2, "*bytes")],
-    "MultiKeyCausalValue": [("values", 3, "*bytes")],
-    # Of Cloudburst's branch aft-support.
-    "KeyValuePair": [("value", 2, "bytes")],
-}
-
-CLASSES = wire.classes_of("aft_cloudburst_runner", {**SCHEMA, **_STORED})
+CLASSES = wire.classes_of("aft_cloudburst_runner", SCHEMA)
 ExecutorReply = CLASSES["ExecutorReply"]
 ExecutorRequest = CLASSES["ExecutorRequest"]
 Hello = CLASSES["Hello"]
-KeyValuePair = CLASSES["KeyValuePair"]
 Value = CLASSES["Value"]
-#: The message of each lattice that has several values.
-LATTICES = {
-    SET: CLASSES["SetValue"],
-    ORDERED_SET: CLASSES["SetValue"],
-    SINGLE_CAUSAL: CLASSES["SingleKeyCausalValue"],
-    MULTI_CAUSAL: CLASSES["MultiKeyCausalValue"],
-}

@@ -3,8 +3,9 @@
 import time
 from typing import Any, Callable, Dict, List, Set
 
+from .._protocol.stored import Stored
 from .sidecar import Sidecar
-from .store import Refused, Store, Stored, stored_in
+from .store import Refused, Store, stored_in
 from .transport import RETRY_S
 from .writes import Changes, Writes
 

@@ -4,13 +4,14 @@ import functools
 import os
 from typing import Any, Dict, List, Optional
 
+from .._code import values
 from .._protocol.fingerprints import digest_by_value
-from . import results, values
+from .._protocol.stored import Stored
+from . import results
 from .arguments import MissingKeys, arguments_of
 from .functions import Function, Functions
 from .large_values import LargeValues
 from .library import Library, Shared
-from .store import Stored
 from .task_store import TaskStore
 
 

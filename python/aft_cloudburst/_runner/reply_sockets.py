@@ -9,7 +9,7 @@ import os
 import socket
 import time
 
-from .interruptions import suppress_own
+from .._code.interruptions import suppress_own
 from .options import Options
 
 _PREFIX = "cloudburst-"

@@ -2,8 +2,8 @@
 
 from typing import Any, Iterable, List
 
+from .._code import values
 from .._protocol.fingerprints import digest_by_value
-from . import values
 from .messages import Value
 
 

@@ -6,16 +6,15 @@ import sys
 import threading
 import traceback
 from types import FrameType
-from typing import Any, Callable, Dict, List, Optional, Set, Tuple, TypeVar
+from typing import Any, Callable, Dict, List, Optional, Set, TypeVar
 
+from .._protocol.stored import Stored
 from .messages import ExecutorReply
 from .sidecar import Connection, Sidecar
 from .transport import ConnectionLost, Exchange
 from .writes import Changes
 
 T = TypeVar("T")
-#: The type of a key's lattice, or 0 for a plain value, and its bytes. ``None`` if the key has no value.
-Stored = Optional[Tuple[int, bytes]]
 
 
 class Refused(Exception):

@@ -4,15 +4,15 @@ import contextlib
 import threading
 from typing import Any, Dict, Iterable, List, Optional, Set, Tuple
 
+from .._code.interruptions import is_interruption
+from .._protocol.futures import is_future
+from .._protocol.stored import SET, Stored
 from . import log
-from .futures import is_future
-from .interruptions import is_interruption
-from .messages import SET
 from .options import Options
 from .polling import Polling
 from .sidecar import Connection, Sidecar
 from .stops import CallEnded, ChildNote, Reason, Stop, TaskEnded
-from .store import Refused, Store, Stored, stored_in
+from .store import Refused, Store, stored_in
 from .writes import Changes, Writes
 
 #: Among the keys for which a function may wait, this stands for its messages. No key is empty.

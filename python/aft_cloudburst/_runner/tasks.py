@@ -4,8 +4,8 @@ import os
 import traceback
 from typing import Any, Callable, NamedTuple, Optional
 
+from .._code.interruptions import is_interruption
 from . import forks, log, raised
-from .interruptions import is_interruption
 from .library import Shared
 from .messages import PROTOCOL, ExecutorReply, ExecutorRequest, Hello
 from .options import Options

@@ -13,8 +13,8 @@ import struct
 import time
 from typing import Callable, List, Optional
 
+from .._code.interruptions import is_interruption
 from . import log
-from .interruptions import is_interruption
 
 #: The pause before each further attempt to reach a sidecar.
 RETRY_S = 0.1

@@ -9,14 +9,17 @@ connection = CloudburstConnection(ip, ip, tid=61)
 
 
 def call(*steps):
-    return connection.call_dag(dag, {dag + "a": [{"steps": steps}]}, True, output_key="same")
+    try:
+        return connection.call_dag(dag, {dag + "a": [{"steps": steps}]}, True, output_key="same")
+    except TimeoutError:
+        return "timed out"
 
 
 print(call(["wait for", gate], ["return", "late"]))
 open(gate, "w").close()
 # On a busy machine, further calls miss their responses.
-number, answer = 0, None
-while answer is None:
+number, answer = 0, "timed out"
+while answer == "timed out":
     number += 1
     answer = call(["return", number])
 print(answer == number)

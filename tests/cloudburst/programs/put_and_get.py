@@ -11,7 +11,7 @@ for line in iter(sys.stdin.readline, ""):
         if verb == "put":
             result = connection.put_object(key, value[0])[key]
         else:
-            result = connection.kvs_client.get(key)[key] and connection.get_object(key)
+            result = connection.get_object(key)
     except Exception as error:
         result = error
     print(result, flush=True)

@@ -1,8 +1,10 @@
-"""What `import aft_cloudburst` changes in Cloudburst's client: timeouts, and errors with a cause."""
+"""What `import aft_cloudburst` changes in Cloudburst's connection."""
+
+import subprocess
 
 import pytest
 
-from cloudburst_cluster import Installation, checkout, running
+from cloudburst_cluster import PATIENCE_S, Installation, checkout, running
 
 TIMEOUTS = """
 import os, time
@@ -19,8 +21,10 @@ connection.register(held, "held")
 assert connection.register_dag("held", ["held"], [])[0]
 for late in range(3):
     began = time.monotonic()
-    assert call(late, True, response_timeout=0.2) is None
-    assert time.monotonic() - began >= 0.2
+    try:
+        sys.exit(f"the call has returned {call(late, True, response_timeout=0.2)}")
+    except TimeoutError:
+        assert time.monotonic() - began >= 0.2
 future = call("future")
 try:
     future.get(timeout=0.1)
@@ -44,12 +48,45 @@ error_of(connection.call_dag, "absent", {})
 assert connection.put_object("none", set()) == {"none": True}
 assert connection.get_object("plain") == 1
 """
-ADDRESSES = """
-from aft_cloudburst._client import replicas
-replicas._ADDRESSES_MAX = 10
-for number in range(30):
-    assert connection.kvs_client.get(str(number)) == {str(number): None}
-print(len(connection.kvs_client.address_cache))
+THREADS = """
+import os
+from concurrent.futures import ThreadPoolExecutor
+
+def echo(number):
+    answer = connection.call_dag("echo", {"echo": [number]}, bool(number % 2))
+    connection.put_object(f"echo{number}", answer if number % 2 else answer.get())
+    return connection.get_object(f"echo{number}")
+
+aft_cloudburst.deploy(connection, "echo", {"echo": lambda _, number: number})
+child = os.fork()
+numbers = range(40) if child else range(40, 80)
+assert list(ThreadPoolExecutor(4).map(echo, numbers)) == list(numbers)
+if not child:
+    os._exit(0)
+print(os.waitpid(child, 0)[1])
+"""
+PORTS = """
+import os, socket, stat
+
+def listens():
+    for descriptor in map(int, os.listdir("/proc/self/fd")[:-1]):
+        if os.path.exists(f"/proc/self/fd/{descriptor}") and stat.S_ISSOCK(os.fstat(descriptor).st_mode):
+            with socket.socket(fileno=os.dup(descriptor)) as own:
+                if own.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
+                    return True
+    return False
+
+connection.register(lambda _: 1, "one")
+connection.put_object("ports", connection.get_function("one")().get())
+print(listens(), connection.kvs_client.get("ports")["ports"] is not None, listens())
+"""
+OLDER_CONNECTION = """
+import sys
+from cloudburst.client.client import CloudburstConnection
+connection = CloudburstConnection(sys.argv[1], sys.argv[1], tid=63)
+import aft_cloudburst
+aft_cloudburst.deploy(connection, "older", {"older": lambda _: "answer"})
+print(connection.call_dag("older", {}, True), connection.call_dag("older", {}).get(timeout=120))
 """
 
 
@@ -76,5 +113,17 @@ def test_a_refused_request_raises_an_error_with_its_cause(cloudburst):
     assert not cloudburst.other_store or "Anna" not in ended.stdout + ended.stderr
 
 
-def test_a_client_keeps_the_addresses_of_a_limited_number_of_keys(cloudburst):
-    assert cloudburst.python(ADDRESSES).stdout == "10\n"
+def test_threads_and_a_forked_child_share_a_connection(cloudburst):
+    ended = cloudburst.python(THREADS)
+    assert ended.stdout == "0\n", ended.stderr
+
+
+def test_a_connection_listens_on_no_port_until_a_program_uses_annas_client(cloudburst):
+    ended = cloudburst.python(PORTS)
+    assert ended.stdout == "False True True\n", ended.stderr
+
+
+def test_a_connection_may_be_older_than_the_import(cloudburst):
+    command = [cloudburst.installation.python, "-c", OLDER_CONNECTION, cloudburst.ip]
+    how = {"env": cloudburst.environment, "cwd": cloudburst.place, "timeout": PATIENCE_S}
+    assert subprocess.check_output(command, text=True, **how) == "answer answer\n"

@@ -48,7 +48,7 @@ def test_a_late_response_is_not_taken_for_that_of_the_next_call(cloudburst, tmp_
     printed = output_of(
         cloudburst, "command", "late_response", *arguments, options=["--response-timeout", "1"]
     )
-    assert printed == "None\nTrue\n"
+    assert printed == "timed out\nTrue\n"
 
 
 @pytest.mark.parametrize("fate", [signal.SIGKILL, signal.SIGSTOP], ids=["ended", "stalled"])

@@ -197,8 +197,8 @@ def test_an_empty_key_and_a_huge_value_get_an_error(own_cloudburst, prefix):
 
 
 def test_a_repeated_ticket_does_not_put_again(cloudburst, prefix):
-    put = {"key": prefix, "value": encoded("first")}
-    request = messages().Registration(command={"ticket": os.urandom(16), "put": put})
+    write = {"changes": [{"key": prefix, "value": encoded("first")}]}
+    request = messages().Registration(command={"ticket": os.urandom(16), "write": write})
     cloudburst.ask(5001, request)
     assert cloudburst.result(prefix) == "first"
     cloudburst.put_object(prefix, "second")

@@ -74,11 +74,12 @@ def test_stop_finishes_the_calls_and_up_continues_with_their_data(cluster, store
 @pytest.mark.parametrize("kind", cloudburst_stores.OTHERS)
 def test_the_tutorial_runs_on_a_store_of_the_user_which_keeps_its_data(cluster, url_of, kind):
     server, cluster.environment["AFT_CLUSTER_STORE"] = url_of(kind)
-    sell, count, visit = (
+    sell, count, visit, last_lamp = (
         one.text for one in blocks_of("docs/cloudburst.md") if one.text.startswith("# ")
     )
     shown = str(cluster.up(3))
     assert cluster.output_of(sell) == ["12", "0", "360"]
+    assert cluster.output_of(last_lamp)[:2] == ["shipped", "ERROR:"]
     assert cluster.output_of(count) == ["True", "300"]
 
     for command in (["status"], ["env"], ["up", "--help"]):
@@ -120,6 +121,7 @@ del os.environ["AFT_CONFIG"]
 anna = os.environ["CLOUDBURST_ANNA"]
 store = ["--storage", "anna", "--anna-routing", anna, "--ip", "127.0.0.1"]
 subprocess.check_output(["aft", "backup", "--known-keys-only", *store, "backup"])
+connection.kvs_client.get("lamps")
 print(connection.get_object("lamps"), anna, *connection.kvs_client.address_cache["lamps"])
 """
     lamps, anna, replica = cluster.output_of(CONNECT + program)
@@ -149,6 +151,7 @@ print(str(future)[:16], connection.get_object("log/entry"))
 @pytest.mark.parametrize(
     ("options", "says"),
     [
+        (["--", "--tls-cert=missing.pem", "--tls-key", "missing.key"], f"{Path.cwd()}/missing."),
         (["--store", f"mysql://user:{PASSWORD}@127.0.0.1"], "must begin with redis://"),
         (["--store", f"user:{PASSWORD}@127.0.0.1"], "must begin with redis://"),
         (["--store", f"redis://:{PASSWORD}@127.0.0.1:99999"], "redis-url"),

@@ -432,11 +432,12 @@ class Cloudburst:
     def put_object(self, key: str, value: object) -> None:
         """Write a key as a client with the adapter does."""
         if isinstance(value, set):
-            put = {"key": key, "members": [dump(member).SerializeToString() for member in value]}
+            serialized = [dump(member).SerializeToString() for member in value]
+            write = {"merges": [{"key": key, "members": serialized}]}
         else:
-            put = {"key": key, "value": dump(value).SerializeToString()}
+            write = {"changes": [{"key": key, "value": dump(value).SerializeToString()}]}
         ticket = uuid.uuid4().bytes
-        if not self._is_done(0, ticket=ticket, put=put):
+        if not self._is_done(0, ticket=ticket, write=write):
             until(lambda: self._is_done(0, ticket=ticket, follow={}), PATIENCE_S)
 
     def stored(self, key: str) -> Any:

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable, Iterator
 
 import pytest
-from aft_cloudburst._client.channel import COMMANDS_PORT
+from aft_cloudburst._client.messages import COMMANDS_PORT
 
 from daemon import run
 from manifests import compose_services, documented_ports

@@ -50,8 +50,11 @@ class CloudburstFuture(str):
 
 class CloudburstConnection:
     def __init__(self, func_addr, ip, tid=0, local=False):
-        self._scheduler = func_addr
-        self.kvs_client = AnnaTcpClient(self._exchange(CONNECT_PORT, b"").decode(), ip)
+        self.service_addr = f"tcp://{func_addr}:%d"
+        with self._connect(CONNECT_PORT) as socket:
+            socket.send(b"")
+            self.kvs_client = AnnaTcpClient(socket.recv_string(), ip)
+        self.list_sock = self._connect(LIST_PORT)
         self.func_create_sock = self._connect(FUNC_CREATE_PORT)
         self.func_call_sock = self._connect(FUNC_CALL_PORT)
         self.dag_call_sock = self._connect(DAG_CALL_PORT)
@@ -74,7 +77,8 @@ class CloudburstConnection:
         return functools.partial(self._call_function, name) if name in self._functions("") else None
 
     def _functions(self, prefix):
-        return messages.StringSet.FromString(self._exchange(LIST_PORT, prefix.encode())).keys
+        self.list_sock.send_string(prefix)
+        return messages.StringSet.FromString(self.list_sock.recv()).keys
 
     def _call_function(self, name, *arguments):
         call = FunctionCall(name=name, arguments={"values": [_value_of(one) for one in arguments]})
@@ -105,13 +109,8 @@ class CloudburstConnection:
     def _connect(self, port):
         socket = zmq.Context.instance().socket(zmq.REQ)
         socket.linger = 0
-        socket.connect(f"tcp://{self._scheduler}:{port}")
+        socket.connect(self.service_addr % port)
         return socket
-
-    def _exchange(self, port, request):
-        with self._connect(port) as socket:
-            socket.send(request)
-            return socket.recv()
 
     def call_dag(self, dname, arg_map, direct_response=False, output_key=None, client_id=None):
         """Give the direct response, `None` if it is late, or else the future."""

@@ -1,6 +1,6 @@
 """Cloudburst's formats of values. Each library is imported only for a value that needs it.
 
-``classes`` are those of the function's code, which `pickles` writes by name.
+``classes`` are those of the client, or those of the function's code, which `pickles` writes by name.
 """
 
 import functools
@@ -12,19 +12,19 @@ from typing import Any, List, Optional, Set, Tuple
 
 from google.protobuf.message import DecodeError
 
-from .._code import pickles
-from .._code.references import CloudburstReference
-from .interruptions import is_interruption
-from .messages import (
+from .._protocol.stored import (
     ENCODING_DEFAULT,
     ENCODING_NUMPY,
     ENCODING_STRING,
     LATTICES,
     SET,
     KeyValuePair,
+    Stored,
     Value,
 )
-from .store import Stored
+from . import pickles
+from .interruptions import is_interruption
+from .references import CloudburstReference
 
 _ATOMS = frozenset([type(None), bool, int, float])
 _ENCODINGS = ENCODING_DEFAULT, ENCODING_NUMPY, ENCODING_STRING
@@ -38,8 +38,8 @@ _FOREIGN = (
 )
 
 
-def decode(body: bytes, encoding: int, classes: Any, key: Optional[str] = None) -> Any:
-    """Give the Python value for the fields of a ``Value``, which is an argument unless it has a key."""
+def decode(body: bytes, encoding: int, classes: Any, subject: str = "an argument") -> Any:
+    """Give the Python value for the fields of a ``Value``. ``subject`` names it in an error."""
     if encoding == ENCODING_STRING:
         return body.decode()
     if not body:
@@ -55,7 +55,6 @@ def decode(body: bytes, encoding: int, classes: Any, key: Optional[str] = None) 
             return body
         if is_interruption(error):
             raise
-        subject = "an argument" if key is None else f"the value of {key!r}"
         cause = f"{type(error).__name__}: {error}"
         raise pickle.UnpicklingError(f"{subject} is a pickle that cannot be loaded: {cause}") from None
 
@@ -91,7 +90,7 @@ def to_members(members: Set[Any], classes: Any) -> Set[bytes]:
 
 
 def value_of(key: str, stored: Stored, deserialize: bool, classes: Any) -> Any:
-    """Give what a function gets for a key."""
+    """Give what a function or a client gets for a key."""
     if stored is None:
         return None
     lattice, data = stored
@@ -119,7 +118,7 @@ def _from_stored(key: str, stored: bytes, classes: Any) -> Any:
     # Some texts, such as "hi", parse as unknown fields, and would pass for empty bytes.
     if encoding not in _ENCODINGS or not (body or _EMPTY_VALUE.fullmatch(stored)):
         raise DecodeError(_FOREIGN.format(key))
-    return decode(body, encoding, classes, key)
+    return decode(body, encoding, classes, f"the value of {key!r}")
 
 
 def _size_of(body: bytes, encoding: int) -> int:
@@ -165,7 +164,7 @@ def _decode_with_arrow(body: bytes) -> Any:
     arrow = _arrow_with_serializer()
     if arrow is None:
         raise ValueError(
-            "an array or a data frame is in the format of a pyarrow before 12, which this executor "
+            "an array or a data frame is in the format of a pyarrow before 12, which this process "
             "lacks; give all clients and executors a pyarrow on the same side of that version"
         )
     return arrow.deserialize(body)

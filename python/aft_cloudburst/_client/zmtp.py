@@ -1,0 +1,90 @@
+"""The wire format of a ZeroMQ DEALER socket (ZMTP 3.0 without security), without I/O.
+
+The client uses plain TCP sockets, because libzmq hides what decides whether a call may be repeated:
+whether a request has left, and when its connection has broken.
+"""
+
+import struct
+from typing import List
+
+_MORE, _LONG, _COMMAND = 1, 2, 4
+_SHORT_HEADER = struct.Struct("!BB")
+_LONG_HEADER = struct.Struct("!BQ")
+_SHORT_BYTES_MAX = 255
+_READY = b"\x05READY"
+
+
+def _header(flags: int, size: int) -> bytes:
+    if size <= _SHORT_BYTES_MAX:
+        return _SHORT_HEADER.pack(flags, size)
+    return _LONG_HEADER.pack(flags | _LONG, size)
+
+
+#: A signature, the version 3.0, and the mechanism.
+_GREETING = (b"\xff" + bytes(8) + b"\x7f\x03\x00NULL").ljust(64, b"\0")
+_INTRODUCTION = _READY + b"\x0bSocket-Type" + struct.pack("!I", len(b"DEALER")) + b"DEALER"
+#: What a client sends first. It must send nothing else until its ``Reader`` is ready.
+HANDSHAKE = _GREETING + _header(_COMMAND, len(_INTRODUCTION)) + _INTRODUCTION
+
+
+class NotZeroMq(Exception):
+    """The peer speaks another protocol."""
+
+    def __str__(self) -> str:
+        return "another program listens there"
+
+
+def request(request_id: bytes, body: bytes) -> bytes:
+    """Make a message whose reply has the same id in its first frame."""
+    envelope = _header(_MORE, len(request_id)) + request_id + _header(_MORE, 0)
+    return b"".join((envelope, _header(0, len(body)), body))
+
+
+class Reader:
+    """Splits what a peer sends into messages."""
+
+    def __init__(self) -> None:
+        #: Whether the peer has completed the handshake.
+        self.is_ready = False
+        self._has_greeting = False
+        self._buffer = bytearray()
+        #: The frames of the message that is not complete.
+        self._frames: List[bytes] = []
+
+    def feed(self, data: bytes) -> List[List[bytes]]:
+        """Return the frames of each message that these bytes complete. Raises ``NotZeroMq``."""
+        self._buffer += data
+        messages: List[List[bytes]] = []
+        if self._has_greeting or self._take_greeting():
+            while self._take_frame(messages):
+                pass
+        return messages
+
+    def _take_greeting(self) -> bool:
+        if self._buffer[0] != _GREETING[0]:
+            raise NotZeroMq
+        self._has_greeting = len(self._buffer) >= len(_GREETING)
+        if self._has_greeting:
+            del self._buffer[: len(_GREETING)]
+        return self._has_greeting
+
+    def _take_frame(self, messages: List[List[bytes]]) -> bool:
+        buffer = self._buffer
+        header = _LONG_HEADER if buffer and buffer[0] & _LONG else _SHORT_HEADER
+        if len(buffer) < header.size:
+            return False
+        flags, size = header.unpack_from(buffer)
+        end = header.size + size
+        if len(buffer) < end:
+            return False
+        with memoryview(buffer) as view:
+            frame = view[header.size : end].tobytes()
+        del buffer[:end]
+        if flags & _COMMAND:
+            self.is_ready = self.is_ready or frame.startswith(_READY)
+            return True
+        self._frames.append(frame)
+        if not flags & _MORE:
+            messages.append(self._frames)
+            self._frames = []
+        return True
