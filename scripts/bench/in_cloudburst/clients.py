@@ -1,6 +1,6 @@
 """The clients of `scripts/benchmark cloudburst`, and the function that they call.
 
-    clients.py SCHEDULER OWN_ADDRESS CLIENTS
+    clients.py SCHEDULER OWN_ADDRESS CLIENTS cloudburst|adapter|aft
 
 Each line of the input is an order in JSON, and each line of the output is its report.
 """
@@ -98,9 +98,10 @@ class Client:
         """Register the DAG."""
         for name in FUNCTIONS:
             self._connection.register(run_steps, name)
-        is_taken, error = self._connection.register_dag(DAG, list(FUNCTIONS), [FUNCTIONS])
-        if not is_taken:
-            raise RuntimeError(f"the scheduler has refused the DAG with the error {error}")
+        response = self._connection.register_dag(DAG, list(FUNCTIONS), [FUNCTIONS])
+        # aft's client raises a refusal itself.
+        if response is not None and not response[0]:
+            raise RuntimeError(f"the scheduler has refused the DAG with the error {response[1]}")
 
     def pin(self, function: str, ip: str, thread: int) -> None:
         """Send a pin to an executor. Its status then tells the scheduler."""
@@ -168,7 +169,24 @@ def _wait_until(is_done: Callable[[], bool], failure: str) -> None:
         time.sleep(0.05)
 
 
-def _serve(connect: Callable[..., Any], addresses: List[str], number: int, orders: Any) -> None:
+def _connector(kind: str, scheduler: str, ip: str) -> Callable[[int], Any]:
+    """Import a kind of client, and return what connects the client with a number."""
+    if kind == "aft":
+        own_client = import_module("aft_cloudburst").Client
+        return lambda _number: own_client(scheduler, timeout=WAIT_MAX_S)
+    if kind == "adapter":
+        import_module("aft_cloudburst")
+    connection_class = import_module("cloudburst.client.client").CloudburstConnection
+
+    def connect(number: int) -> Any:
+        connection = connection_class(scheduler, ip, tid=number)
+        connection.response_sock.RCVTIMEO = WAIT_MAX_S * 1000
+        return connection
+
+    return connect
+
+
+def _serve(connect: Callable[[int], Any], number: int, orders: Any) -> None:
     # Each variant gets the same keys in the same order.
     random.seed(number)
     # The benchmark may be killed, and with it the parent.
@@ -176,9 +194,7 @@ def _serve(connect: Callable[..., Any], addresses: List[str], number: int, order
     # Cloudburst's client prints some of its retries, which must not pass for a report.
     sys.stdout = sys.stderr
     try:
-        connection = connect(*addresses, tid=number)
-        connection.response_sock.RCVTIMEO = WAIT_MAX_S * 1000
-        client = Client(connection)
+        client = Client(connect(number))
         while True:
             method, arguments = orders.recv()
             orders.send({"result": getattr(client, method)(**arguments)})
@@ -188,12 +204,13 @@ def _serve(connect: Callable[..., Any], addresses: List[str], number: int, order
 
 def main(arguments: List[str]) -> None:
     """Start a process for each client. An order names a method, and its arguments for each client."""
-    connect = import_module("cloudburst.client.client").CloudburstConnection
+    scheduler, ip, count, kind = arguments
+    connect = _connector(kind, scheduler, ip)
     fork = multiprocessing.get_context("fork")
     pipes = []
-    for number in range(int(arguments[2])):
+    for number in range(int(count)):
         own, other = fork.Pipe()
-        fork.Process(target=_serve, args=(connect, arguments[:2], number, other), daemon=True).start()
+        fork.Process(target=_serve, args=(connect, number, other), daemon=True).start()
         other.close()
         pipes.append(own)
     for line in sys.stdin:

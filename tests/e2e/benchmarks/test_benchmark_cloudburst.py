@@ -80,6 +80,12 @@ def test_only_aft_gets_a_deployed_variant(bench):
     assert deployed == {"alone": False, "redis": False, "redis (deployed)": True}
 
 
+def test_only_aft_gets_other_clients(bench):
+    variants = variants_of(bench, "--only=alone", "--only=redis", "--client=aft")
+    clients = {str(variant): variant.client for variant in variants}
+    assert clients == {"alone": "cloudburst", "redis": "cloudburst", "redis (client aft)": "aft"}
+
+
 class RecordedMachines:
     """Notes the command and the variables of each process, and starts none."""
 

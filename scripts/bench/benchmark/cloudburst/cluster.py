@@ -28,6 +28,8 @@ SETUPS = {
     POSTGRES: "on PostgreSQL",
     COORDINATION_FREE: "on Anna without coordination",
 }
+#: Cloudburst's own connection, the same with the adapter, and `aft_cloudburst.Client`.
+CLIENT_KINDS = "cloudburst", "adapter", "aft"
 #: The setups that lose no update.
 EXACT = ANNA, REDIS, POSTGRES
 
@@ -56,6 +58,8 @@ class Variant:
     isolation: str = ""
     #: Whether the DAG is deployed from a module, instead of being registered.
     is_deployed: bool = False
+    #: One of `CLIENT_KINDS`.
+    client: str = "cloudburst"
 
     def __str__(self) -> str:
         return f"{self.setup} ({self.label})" if self.label else self.setup
@@ -148,14 +152,15 @@ class Cluster(abc.ABC):
 
     def _start_clients(self) -> subprocess.Popen[str]:
         machine = self.machines.add()
-        command = [str(PROGRAMS / "clients.py"), self._head.ip, machine.ip, str(CLIENTS)]
-        return self._python(machine, "clients", *command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        program = [self._prepared.python, str(PROGRAMS / "clients.py")]
+        command = [*program, self._head.ip, machine.ip, str(CLIENTS), self.variant.client]
+        variables = self._prepared.environment(self.variant.adapter)
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        return self.machines.start(machine, "clients", command, variables, **pipes)
 
-    def _python(
-        self, machine: Machine, name: str, *arguments: str, **pipes: int
-    ) -> subprocess.Popen[str]:
+    def _python(self, machine: Machine, name: str, *arguments: str) -> subprocess.Popen[str]:
         command = [self._prepared.python, *arguments]
-        return self.machines.start(machine, name, command, self._prepared.environment(), **pipes)
+        return self.machines.start(machine, name, command, self._prepared.environment())
 
     def _wait_until(self, is_done: Callable[[], bool], subject: str) -> None:
         end = time.monotonic() + _WAIT_MAX_S

@@ -16,7 +16,7 @@ from pathlib import Path
 from benchmark import marks
 from benchmark.cloudburst import report, stores
 from benchmark.cloudburst.alone_cluster import AloneCluster
-from benchmark.cloudburst.cluster import ALONE, SETUPS, Cluster, Variant
+from benchmark.cloudburst.cluster import ALONE, CLIENT_KINDS, SETUPS, Cluster, Variant
 from benchmark.cloudburst.machines import Machines
 from benchmark.cloudburst.prepared import SETTINGS, Prepared, faults_of_machine, option_of
 from benchmark.cloudburst.rows import ROWS, measure
@@ -49,6 +49,7 @@ def main(program: str, arguments: list[str]) -> int:
         options.compare,
         options.adapter,
         options.deployed,
+        options.client,
         options.transport,
         options.isolation,
     )
@@ -98,6 +99,8 @@ def _variants(program: str, options: argparse.Namespace) -> Iterator[Variant]:
             continue
         if options.deployed:
             yield dataclasses.replace(plain, label="deployed", is_deployed=True)
+        for client in dict.fromkeys(options.client):
+            yield dataclasses.replace(plain, label=f"client {client}", client=client)
         for label, paths in dict(options.compare).items():
             parts = {"adapter" if os.path.isdir(path) else "program": path for path in paths}
             yield dataclasses.replace(plain, label=label, **parts)
@@ -155,6 +158,13 @@ def _parser() -> argparse.ArgumentParser:
         help="also measure another aft binary, another adapter's folder, or both; may be repeated",
     )
     add("--deployed", action="store_true", help="also measure the DAG as a deployment from a module")
+    add(
+        "--client",
+        action="append",
+        default=[],
+        choices=CLIENT_KINDS[1:],
+        help="also measure Cloudburst's connection with the adapter, or our client; may be repeated",
+    )
     add("--only", action="append", choices=SETUPS, help="run only this setup; may be repeated")
     add(
         "--isolation",
