@@ -1,10 +1,13 @@
 """What `import aft_cloudburst` changes in Cloudburst's connection."""
 
+import contextlib
 import subprocess
 
 import pytest
+import zmq
 
-from cloudburst_cluster import PATIENCE_S, Installation, checkout, running
+from cloudburst_cluster import PATIENCE_S, Installation, checkout, messages, running
+from cluster import on_this_machine
 
 TIMEOUTS = """
 import os, time
@@ -88,6 +91,13 @@ import aft_cloudburst
 aft_cloudburst.deploy(connection, "older", {"older": lambda _: "answer"})
 print(connection.call_dag("older", {}, True), connection.call_dag("older", {}).get(timeout=120))
 """
+FOREIGN = """
+import sys, aft_cloudburst
+from cloudburst.client.client import CloudburstConnection
+connection = CloudburstConnection(sys.argv[1], sys.argv[1])
+print(connection.delete_dag("sell"))
+aft_cloudburst.versions(connection, "sell")
+"""
 
 
 @pytest.fixture(scope="module", params=["stand-in", "checkout"])
@@ -127,3 +137,28 @@ def test_a_connection_may_be_older_than_the_import(cloudburst):
     command = [cloudburst.installation.python, "-c", OLDER_CONNECTION, cloudburst.ip]
     how = {"env": cloudburst.environment, "cwd": cloudburst.place, "timeout": PATIENCE_S}
     assert subprocess.check_output(command, text=True, **how) == "answer answer\n"
+
+
+def test_with_cloudbursts_own_scheduler_the_connection_stays_as_it_is(tmp_path):
+    [(ip, _)] = on_this_machine(1)
+    installation = Installation()
+    success = messages().GenericResponse(success=True).SerializeToString()
+    how = {
+        "env": installation.environment(tmp_path),
+        "stdout": subprocess.PIPE,
+        "stderr": subprocess.PIPE,
+    }
+    program = subprocess.Popen([installation.python, "-c", FOREIGN, ip], text=True, **how)
+    with contextlib.ExitStack() as cleanup:
+        cleanup.enter_context(program)
+        cleanup.callback(program.kill)
+        context = cleanup.enter_context(zmq.Context())
+        # The ports for registrations, for new clients, and for the deletion of DAGs.
+        for port, reply in [(5001, success), (5000, ip.encode()), (5006, success)]:
+            socket = cleanup.enter_context(context.socket(zmq.REP))
+            socket.rcvtimeo = PATIENCE_S * 1000
+            socket.bind(f"tcp://{ip}:{port}")
+            socket.recv()
+            socket.send(reply)
+        printed, errors = program.communicate(timeout=PATIENCE_S)
+    assert (printed, "is Cloudburst's own" in errors) == ("(True, 0)\n", True), errors

@@ -12,6 +12,7 @@ import pytest
 from aft_cloudburst import AsyncClient, Client, Continuation, Reference
 
 from cloudburst_cluster import OLD_PYTHON, PATIENCE_S, ROOT, Installation, at_gate, gate, running
+from pages import blocks_of
 
 SHOP = """
 import enum, sys
@@ -73,6 +74,16 @@ def test_a_program_needs_nothing_but_the_package(cloudburst, tmp_path):
     how = {"env": {"PYTHONPATH": str(ROOT / "python")}, "cwd": tmp_path, "timeout": PATIENCE_S}
     printed = subprocess.check_output(command, text=True, **how)
     assert printed.splitlines() == ["1 1", "2", "new 1", "42", "False"]
+
+
+def test_the_programs_of_the_page_run(cloudburst, tmp_path):
+    variables = {"PYTHONPATH": str(ROOT / "python"), "CLOUDBURST_SCHEDULER": cloudburst.ip}
+    how = {"env": variables, "cwd": tmp_path, "timeout": PATIENCE_S}
+    blocks = blocks_of("docs/cloudburst/client.md")
+    for program, console in zip(blocks[::2], blocks[1::2], strict=True):
+        (tmp_path / program.file_name).write_text(program.text)
+        printed = subprocess.check_output([sys.executable, program.file_name], text=True, **how)
+        assert console.text == f"$ python3 {program.file_name}\n{printed}"
 
 
 @pytest.mark.skipif(not OLD_PYTHON, reason="AFT_TEST_PYTHON36 names no Python 3.6")
