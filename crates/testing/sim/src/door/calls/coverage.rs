@@ -48,6 +48,7 @@ impl World<'_> {
             }
             Some(
                 to_sidecar::Message::Release(_)
+                | to_sidecar::Message::Conclude(_)
                 | to_sidecar::Message::Needs(_)
                 | to_sidecar::Message::Mail(_),
             )
