@@ -64,7 +64,14 @@ impl Network {
         Some(TlsFiles { certificate, key, client_ca: self.tls_client_ca.clone() })
     }
 
-    pub(super) fn check(&self) -> Result<(), ConfigError> {
+    /// Whether only the trusted users of this machine may send requests. [`Self::check`] then allows only ports on loopback.
+    pub fn is_for_local_users(&self) -> bool {
+        let demands_proof = self.tokens.is_some() || self.tls_client_ca.is_some();
+        !demands_proof && !self.insecure_listen
+    }
+
+    /// Refuses incomplete TLS, and a port that other machines could use without a proof.
+    pub fn check(&self) -> Result<(), ConfigError> {
         match (&self.tls_cert, &self.tls_key, &self.tls_client_ca) {
             (Some(_), None, _) => return Err(refused("tls-cert", "also give its --tls-key")),
             (None, Some(_), _) => return Err(refused("tls-key", "also give its --tls-cert")),

@@ -21,15 +21,12 @@ pub(crate) fn options(config: &Config) -> Option<Options> {
     if network.grpc.is_none() && network.http.is_none() {
         return None;
     }
-    // Without a proof and without the operator's permission, the configuration allows only ports on loopback.
-    let demands_proof = network.tokens.is_some() || network.tls_client_ca.is_some();
-    let is_for_local_users = !demands_proof && !network.insecure_listen;
     Some(Options {
         grpc: network.grpc,
         http: network.http,
         tls: network.tls(),
         tokens: network.tokens.clone(),
-        only_users: is_for_local_users.then(|| local_users(config)),
+        only_users: network.is_for_local_users().then(|| local_users(config)),
         node: config.node_address(),
         message_bytes_max: config.limits.message_bytes_max,
         value_bytes_max: config.limits.value_bytes_max,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use aft_door::Service;
 use aft_transport::accept_loop::accept_all;
+use axum::Router;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -78,27 +79,53 @@ impl Gateway {
     /// Serves in tasks of a runtime, and hands the requests to `door`.
     pub fn serve(self, runtime: &Handle, door: Arc<dyn Service>) -> io::Result<Serving> {
         let _entered = runtime.enter();
-        let addresses = self.addresses();
-        let Self { shared, grpc, http, connections } = self;
         let health = HealthReporter::new();
-        let mut tasks = JoinSet::new();
-        let ports = [
-            (grpc, Protocol::Grpc, grpc::router(&shared, health.clone())),
-            (http, Protocol::Http, http_api::router(&shared, addresses.http)),
+        let routers = [
+            (Protocol::Grpc, grpc::router(&self.shared, health.clone())),
+            (Protocol::Http, http_api::router(&self.shared, self.addresses().http)),
         ];
-        for (listener, protocol, router) in ports {
+        let serving = self.start(Some(&door), routers)?;
+        tokio::spawn(grpc::report_health(serving.shared.clone(), health));
+        Ok(serving)
+    }
+
+    /// Serves the routes of a daemon that has no door on the port of HTTP. `page` is the part of the manual that lists them.
+    pub fn serve_routes(
+        self,
+        runtime: &Handle,
+        routes: Router,
+        page: &'static str,
+    ) -> io::Result<Serving> {
+        let _entered = runtime.enter();
+        self.start(None, [(Protocol::Http, http_api::completed(routes, page))])
+    }
+
+    fn start(
+        self,
+        door: Option<&Arc<dyn Service>>,
+        routers: impl IntoIterator<Item = (Protocol, Router)>,
+    ) -> io::Result<Serving> {
+        let Self { shared, mut grpc, mut http, connections } = self;
+        let mut tasks = JoinSet::new();
+        for (protocol, router) in routers {
+            let listener = if protocol == Protocol::Grpc { grpc.take() } else { http.take() };
             let Some(listener) = listener else { continue };
             let listener = tokio::net::TcpListener::from_std(listener)?;
             let is_loopback = listener.local_addr()?.ip().is_loopback();
-            let (shared, door, connections) = (shared.clone(), door.clone(), connections.clone());
-            let port = Port::new(shared, door, connections, protocol, router, is_loopback);
+            let port = Port::new(
+                shared.clone(),
+                door.cloned(),
+                connections.clone(),
+                protocol,
+                router,
+                is_loopback,
+            );
             tasks.spawn(accept_all(listener, Arc::new(port)));
         }
         tasks.spawn(connections.guard());
         if shared.tls.is_some() || shared.tokens.is_some() {
             tasks.spawn(refresh(shared.clone()));
         }
-        tokio::spawn(grpc::report_health(shared.clone(), health));
         Ok(Serving { shared, tasks })
     }
 }

@@ -9,6 +9,7 @@
 //! - `caller` is who has sent a request. Only a caller can reach the door, so a handler cannot forget the token.
 //!   `single_steps` has the requests of the routes and methods that do one thing each. `watcher` is the loop behind a stream.
 //! - [`grpc`] has the services of gRPC, and [`mod@http`] has the routes of HTTP.
+//! - A daemon without a door can serve routes of its own behind the same guards. Their handlers take a [`http::Guest`].
 //! - [`AdminAccess`] applies the same tokens to the admin endpoint of a daemon.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

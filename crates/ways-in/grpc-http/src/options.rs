@@ -37,6 +37,25 @@ pub struct Options {
     pub connections_max: usize,
 }
 
+impl Options {
+    /// The options of a port for [`Gateway::serve_routes`](crate::Gateway::serve_routes), without TLS and tokens. Such routes
+    /// have limits of their own, and no node.
+    pub fn for_routes(address: SocketAddr, connections_max: usize) -> Self {
+        Self {
+            grpc: None,
+            http: Some(address),
+            tls: None,
+            tokens: None,
+            only_users: None,
+            node: String::new(),
+            message_bytes_max: 0,
+            value_bytes_max: 0,
+            keys_max: 0,
+            connections_max,
+        }
+    }
+}
+
 /// Why the gateway did not open.
 #[derive(Debug, thiserror::Error)]
 pub enum GatewayError {

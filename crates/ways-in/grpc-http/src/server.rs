@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aft_api::ErrorCode;
+use aft_door::Rights;
 use aft_transport::Ends;
 use aft_transport::accept_loop::Server;
 use axum::Router;
@@ -27,10 +28,10 @@ use tokio_rustls::TlsAcceptor;
 use tower::Service;
 
 use crate::caller::Caller;
-use crate::connections::{Connections, Usage};
+use crate::connections::{Connections, OpenRequest, Usage};
 use crate::error::Error;
 use crate::framing::Checked;
-use crate::http::{Problem, plain_get, watch};
+use crate::http::{Guest, Problem, plain_get, watch};
 use crate::shared::Shared;
 use crate::transfer::{Received, Sent};
 use crate::{grpc, web_page};
@@ -82,7 +83,8 @@ impl Drop for CloseNotice<'_> {
 /// One port with its routes.
 pub(crate) struct Port {
     shared: Arc<Shared>,
-    door: Arc<dyn aft_door::Service>,
+    /// `None` if the routes are a daemon's own.
+    door: Option<Arc<dyn aft_door::Service>>,
     protocol: Protocol,
     is_loopback: bool,
     router: Router,
@@ -109,7 +111,7 @@ impl Server for Port {
 impl Port {
     pub(crate) fn new(
         shared: Arc<Shared>,
-        door: Arc<dyn aft_door::Service>,
+        door: Option<Arc<dyn aft_door::Service>>,
         connections: Arc<Connections>,
         protocol: Protocol,
         router: Router,
@@ -165,7 +167,8 @@ impl Port {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let _notice = CloseNotice { door: &*self.door, connection: usage.number };
+        let _notice =
+            self.door.as_deref().map(|door| CloseNotice { door, connection: usage.number });
         let service = service_fn(|request| self.answer(request, is_stranger, &usage));
         let connection = self.http.serve_connection(TokioIo::new(Checked::new(stream)), service);
         let mut connection = std::pin::pin!(connection);
@@ -185,37 +188,27 @@ impl Port {
         is_stranger: bool,
         usage: &Arc<Usage>,
     ) -> impl Future<Output = Result<hyper::Response<Sent>, Infallible>> + use<> {
-        let in_url = watch::authorization_in_url(&request).filter(|_| self.shared.needs_tokens());
+        let in_url = watch::authorization_in_url(&request)
+            .filter(|_| self.shared.needs_tokens() && self.door.is_some());
         let is_for_pages = in_url.is_some();
         request.headers_mut().extend(in_url.map(|token| (AUTHORIZATION, token)));
-        let rights =
-            if is_stranger { Err(other_user()) } else { self.shared.rights(request.headers()) };
+        let rights = if is_stranger {
+            Err(self.other_user())
+        } else {
+            self.shared.rights(request.headers())
+        };
         let refusal = self.refusal(&request, usage);
         let is_public = self.protocol == Protocol::Grpc && !grpc::needs_caller(request.uri());
         let open = usage.begin(is_public || rights.is_err() || refusal.is_some());
-        let caller = rights.and_then(|rights| {
-            let sender = aft_door::Caller {
-                connection: usage.number,
-                rights,
-                is_remote: true,
-                process: None,
-            };
-            Caller::new(
-                self.door.clone(),
-                sender,
-                self.shared.clone(),
-                open.clone(),
-                request.headers(),
-            )
-        });
-        let plain_key = (self.protocol == Protocol::Http).then(|| plain_get::key_of(&request));
-        let way = match (refusal, caller, plain_key.flatten()) {
-            (Some(refusal), ..) => Way::Refused(refusal),
-            (None, Ok(caller), Some(key)) => Way::PlainGet(caller, key),
-            (None, caller, _) => {
-                let mut request = request.map(|body| Body::new(Received::new(body, open.clone())));
-                request.extensions_mut().insert(caller);
-                Way::Routed(self.router.clone(), request)
+        let way = match (refusal, &self.door) {
+            (Some(refusal), _) => Way::Refused(refusal),
+            (None, Some(door)) => {
+                let sender = rights.map(|rights| remote_caller(usage, rights));
+                self.way_to_door(door, request, sender, &open)
+            }
+            (None, None) => {
+                let guest = rights.map(|rights| Guest::new(rights, open.clone()));
+                self.routed(request, &open, guest)
             }
         };
         async move {
@@ -229,6 +222,47 @@ impl Port {
             }
             Ok(response.map(|body| Sent::new(body, open)))
         }
+    }
+
+    fn way_to_door(
+        &self,
+        door: &Arc<dyn aft_door::Service>,
+        request: Request<Incoming>,
+        sender: Result<aft_door::Caller, Error>,
+        open: &Arc<OpenRequest>,
+    ) -> Way {
+        let caller = sender.and_then(|sender| {
+            Caller::new(door.clone(), sender, self.shared.clone(), open.clone(), request.headers())
+        });
+        let plain_key = (self.protocol == Protocol::Http).then(|| plain_get::key_of(&request));
+        match (caller, plain_key.flatten()) {
+            (Ok(caller), Some(key)) => Way::PlainGet(caller, key),
+            (caller, _) => self.routed(request, open, caller),
+        }
+    }
+
+    /// The handler finds `sender` among the extensions of the request.
+    fn routed<Sender: Clone + Send + Sync + 'static>(
+        &self,
+        request: Request<Incoming>,
+        open: &Arc<OpenRequest>,
+        sender: Result<Sender, Error>,
+    ) -> Way {
+        let mut request = request.map(|body| Body::new(Received::new(body, open.clone())));
+        request.extensions_mut().insert(sender);
+        Way::Routed(self.router.clone(), request)
+    }
+
+    /// The refusal of a user to whom the port would give what the permissions of the sockets deny.
+    fn other_user(&self) -> Error {
+        let why = if self.door.is_some() {
+            "this port serves only the users who may use the sidecar's --ipc-dir, so the request had no effect; add \
+             this user to the group of the sockets, or start the sidecar with --tokens or --insecure-listen"
+        } else {
+            "this port serves only root and the user of its daemon, so the request had no effect; start the daemon with \
+             --tokens or --insecure-listen"
+        };
+        Error::new(ErrorCode::Forbidden, "other_user", why)
     }
 
     /// The response to a request that must not reach the routes.
@@ -268,9 +302,6 @@ impl Port {
     }
 }
 
-/// The refusal of a user to whom the port would give what the permissions of the sockets deny.
-fn other_user() -> Error {
-    let why = "this port serves only the users who may use the sidecar's --ipc-dir, so the request had no effect; add \
-               this user to the group of the sockets, or start the sidecar with --tokens or --insecure-listen";
-    Error::new(ErrorCode::Forbidden, "other_user", why)
+fn remote_caller(usage: &Usage, rights: Option<Arc<Rights>>) -> aft_door::Caller {
+    aft_door::Caller { connection: usage.number, rights, is_remote: true, process: None }
 }

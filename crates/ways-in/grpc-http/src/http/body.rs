@@ -34,19 +34,27 @@ impl<T: DeserializeOwned> FromRequest<Arc<Site>> for Json<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, site: &Arc<Site>) -> Result<Self, Problem> {
-        let is_json = has_type(request.headers(), "application/json");
-        let body = message(request, site).await?;
-        // A web page of another site cannot send this type without the consent of this server.
-        if !is_json && !body.is_empty() {
-            let why = "the body must be JSON, with the header Content-Type: application/json";
-            return Err(Problem::unsupported_type(why));
-        }
-        let text: &[u8] = if body.is_empty() { b"{}" } else { &body };
-        if !text.trim_ascii_start().starts_with(b"{") {
-            return Err(Error::invalid("bad_body", "the body must be a JSON object").into());
-        }
-        Ok(Self(json::parse(text, site.options.keys_max)?))
+        let limit = (site.options.message_bytes_max, "message-bytes-max");
+        Ok(Self(json::parse(&json_object(request, limit).await?, site.options.keys_max)?))
     }
+}
+
+/// The text of a JSON object. `limit` is as for [`read_whole`].
+pub(super) async fn json_object(request: Request, limit: (usize, &str)) -> Result<Bytes, Problem> {
+    let is_json = has_type(request.headers(), "application/json");
+    let body = read_whole(request.into_body(), limit, |_| 0).await?;
+    if body.is_empty() {
+        return Ok(Bytes::from_static(b"{}"));
+    }
+    // A web page of another site cannot send this type without the consent of this server.
+    if !is_json {
+        let why = "the body must be JSON, with the header Content-Type: application/json";
+        return Err(Problem::unsupported_type(why));
+    }
+    if !body.trim_ascii_start().starts_with(b"{") {
+        return Err(Error::invalid("bad_body", "the body must be a JSON object").into());
+    }
+    Ok(body)
 }
 
 /// A body that is more than one value.

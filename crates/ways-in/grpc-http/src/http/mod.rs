@@ -11,6 +11,7 @@
 //! - `plain_get`: the short way of a get without options.
 //! - `limits`: says what the sidecar can do.
 //! - `path`, `headers`, `conditions`, `range`, `once`, `body`, `json`: the parts of a request. `problem`: errors as responses.
+//! - `guest`: the sender of a request to the routes of another daemon.
 //! - `api`: joins each route with its description. `options` refuses what the description does not name.
 
 mod address;
@@ -18,6 +19,7 @@ mod api;
 mod batches;
 mod body;
 mod conditions;
+mod guest;
 mod headers;
 mod json;
 mod limits;
@@ -46,6 +48,8 @@ use http::header::CACHE_CONTROL;
 use http::request::Parts;
 use http::{HeaderValue, StatusCode};
 
+pub use guest::Guest;
+pub use once::idempotency_key;
 pub use problem::Problem;
 
 use crate::caller::Caller;
@@ -85,16 +89,24 @@ pub(crate) fn router(gateway: &Shared, port: Option<SocketAddr>) -> Router {
         limits::add_to,
     ];
     let api = parts.iter().fold(Api::new(site.clone()), |api, add_to| add_to(api));
-    let no_path = async || {
-        let why = "there is nothing at this path: docs/http.md and /openapi.json list the paths";
+    completed(api.into_router(), "docs/http.md and /openapi.json").with_state(site)
+}
+
+/// Adds the responses to unknown paths and methods, and the headers of all responses. `pages` list the paths.
+pub(crate) fn completed<S: Clone + Send + Sync + 'static>(
+    routes: Router<S>,
+    pages: &'static str,
+) -> Router<S> {
+    let no_path = async move || {
+        let why = format!("there is nothing at this path: the paths are in {pages}");
         Problem::new(StatusCode::NOT_FOUND, Error::invalid("bad_path", why))
     };
     let no_method = async || {
         let why = "this path does not support the method: the header Allow lists its methods";
         Problem::new(StatusCode::METHOD_NOT_ALLOWED, Error::invalid("bad_method", why))
     };
-    let router = api.into_router().fallback(no_path).method_not_allowed_fallback(no_method);
-    router.with_state(site).layer(map_response(keep_private))
+    let router = routes.fallback(no_path).method_not_allowed_fallback(no_method);
+    router.layer(map_response(keep_private))
 }
 
 /// No cache keeps a response by a guess. No page of another origin embeds one, if its browser has not named the page.

@@ -103,6 +103,11 @@ pub(super) fn mark_replay(response: &mut Response, is_replay: bool) {
     }
 }
 
+/// The header `Idempotency-Key` of a request. Empty if there is none.
+pub fn idempotency_key(headers: &HeaderMap) -> Result<String, Problem> {
+    Ok(text(headers, IDEMPOTENCY_KEY)?)
+}
+
 /// The IETF draft wants the key in double quotes. Many clients send it without.
 fn text(headers: &HeaderMap, name: &str) -> Result<String, Error> {
     let invalid = |why: &str| Error::invalid("bad_header", format!("the header {name}: {why}"));

@@ -1,5 +1,7 @@
 //! Errors as problem details (RFC 9457).
 
+use std::fmt::Display;
+
 use aft_api::{ErrorCode, v1};
 use axum::Json;
 use axum::response::{IntoResponse, Response};
@@ -26,6 +28,8 @@ struct Parts {
     error: Error,
     url: Option<String>,
     members: Map<String, Value>,
+    /// A title and an advice in place of those of the code.
+    words: Option<(&'static str, &'static str)>,
 }
 
 /// Why a request has failed, as RFC 9457 describes errors.
@@ -116,9 +120,27 @@ struct Extended {
 }
 
 impl Problem {
+    /// An error with the status and the advice of its code. `reason` is for programs, and `detail` is for people.
+    pub fn of(code: ErrorCode, reason: &str, detail: impl Display) -> Self {
+        Error::new(code, reason, detail).into()
+    }
+
+    /// The same problem with another status, title and advice. Those of the codes are about a sidecar and its transactions.
+    #[must_use]
+    pub fn reworded(
+        mut self,
+        status: StatusCode,
+        title: &'static str,
+        advice: &'static str,
+    ) -> Self {
+        self.0.status = status;
+        self.0.words = Some((title, advice));
+        self
+    }
+
     /// An error with another status than that of its code.
     pub(super) fn new(status: StatusCode, error: Error) -> Self {
-        Self(Box::new(Parts { status, error, url: None, members: Map::new() }))
+        Self(Box::new(Parts { status, error, url: None, members: Map::new(), words: None }))
     }
 
     /// The body has a type or an encoding that the port does not take.
@@ -133,7 +155,9 @@ impl Problem {
         problem
     }
 
-    pub(super) fn with_members(mut self, members: Map<String, Value>) -> Self {
+    /// The same problem with further members in its body.
+    #[must_use]
+    pub fn with_members(mut self, members: Map<String, Value>) -> Self {
         self.0.members = members;
         self
     }
@@ -148,18 +172,21 @@ impl From<Error> for Problem {
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let Parts { status, error, url, mut members } = *self.0;
+        let Parts { status, error, url, mut members, words } = *self.0;
         let (code, failure, reply) = (error.code(), error.failure(), error.reply());
         let location = url.as_deref().and_then(|url| HeaderValue::from_bytes(url.as_bytes()).ok());
         members.remove("id");
+        let (title, advice) = words.unwrap_or_else(|| {
+            (code.meaning_for(&failure.reason), code.advice_for(&failure.reason))
+        });
         let details = Details {
             r#type: format!("urn:aft:error:{code}"),
-            title: code.meaning_for(&failure.reason),
+            title,
             status: status.as_u16(),
             detail: failure.detail.clone(),
             code: code.name(),
             reason: failure.reason.clone(),
-            advice: code.advice_for(&failure.reason),
+            advice,
             url,
             session_token: token::text(&reply.token),
             id: Some(reply.id.clone()).filter(|id| !id.is_empty()),
