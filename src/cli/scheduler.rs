@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use aft_config::{LogFormat, dns_name, ip_address};
+use aft_config::{LogFormat, Network, dns_name, ip_address, socket_address};
 use aft_ops::logging;
 use aft_ops::traces::url_at;
+use aft_options::ConfigError;
 use aft_options::units::{count, seconds};
-use aft_scheduler_daemon::{Config, Options, Place, Protocols};
+use aft_scheduler_daemon::{Config, HttpOptions, Options, Place, Protocols};
 use clap::{Args, ValueEnum};
 
 /// Run the calls of Cloudburst's clients as transactions.
@@ -18,13 +19,14 @@ use clap::{Args, ValueEnum};
 /// after conflicts and failures. It reaches the store through the sidecars of the executors, and needs none of its own.
 /// To take the settings from Cloudburst's configuration file, start it with `python -m aft_cloudburst scheduler`.
 ///
-/// Clients use Cloudburst's TCP ports 5000 to 5006, and commands such as `python -m aft_cloudburst calls` use port 5012.
+/// Clients use Cloudburst's TCP ports 5000 to 5006, and the client of `aft_cloudburst` and its commands use port 5012.
 /// The scheduler answers Anna's protocol itself on the ports 6450 to 6453 and 6200, whichever store the sidecars have, so
 /// Anna must not listen on the same address. Sidecars connect to port 5014 when one of their executors names this scheduler.
 /// Only that port checks the cluster key, so admit only trusted machines to the others.
 ///
-/// When the scheduler is ready, it prints one line that begins with "ready". Logs go to standard error. SIGTERM and SIGINT
-/// end the scheduler at once, with status 0, and the calls that have not ended get no result.
+/// When the scheduler is ready, it prints one line that begins with "ready". Logs go to standard error. On SIGTERM or SIGINT,
+/// the scheduler finishes the calls that it has begun, hands over the others, and exits with status 0 within 15 s. A second
+/// signal ends it at once.
 #[derive(Args)]
 pub struct SchedulerArgs {
     /// IP address of this machine, at which clients and sidecars reach the scheduler
@@ -52,6 +54,8 @@ pub struct SchedulerArgs {
     /// Only root and the scheduler's own user see the page, and only from this machine.
     #[arg(long, value_name = "IP:PORT", help_heading = "Serving")]
     admin: Option<SocketAddr>,
+    #[command(flatten)]
+    http: HttpArgs,
     /// File with the secret of the cluster (see aft keys). The sidecars need the same key
     #[arg(long, env = "AFT_CLUSTER_KEY", value_name = "FILE", help_heading = "Cluster")]
     cluster_key: PathBuf,
@@ -81,6 +85,9 @@ pub struct SchedulerArgs {
     /// What the client_id of a call identifies
     #[arg(long, value_enum, default_value = "call", help_heading = "Transactions")]
     client_id: ClientIdMeaning,
+    /// Keep the calls with a future only in memory. That is faster, but a scheduler that dies loses its unfinished calls
+    #[arg(long, help_heading = "Transactions")]
+    calls_in_memory: bool,
     /// New callers wait while this many calls have not ended
     #[arg(
         long,
@@ -122,6 +129,47 @@ pub struct SchedulerArgs {
     otlp_sample: f64,
 }
 
+// These options have the names and the rules of the sidecar's.
+#[derive(Args)]
+struct HttpArgs {
+    /// Address on which the scheduler takes calls over HTTP with JSON, such as 127.0.0.1:5080. By default, there is none
+    ///
+    /// Callers on other machines need TLS, and a certificate or a token: see --tls-cert, --tls-client-ca and --tokens.
+    /// Without these, a loopback address serves only root and the scheduler's own user.
+    #[arg(long, value_name = "IP:PORT", value_parser = socket_address, conflicts_with = "anna_only", help_heading = "HTTP")]
+    http: Option<SocketAddr>,
+    /// Certificate for TLS on --http, in PEM format. The scheduler reads changed certificates and tokens within seconds
+    #[arg(long, value_name = "FILE", requires = "http", help_heading = "HTTP")]
+    tls_cert: Option<PathBuf>,
+    /// Private key of --tls-cert, in PEM format
+    #[arg(long, value_name = "FILE", requires = "http", help_heading = "HTTP")]
+    tls_key: Option<PathBuf>,
+    /// Certificates of authorities, in PEM format. Each caller on --http then needs a certificate of one of them
+    #[arg(long, value_name = "FILE", requires = "http", help_heading = "HTTP")]
+    tls_client_ca: Option<PathBuf>,
+    /// TOML file of tokens (see aft token). Each request on --http then needs one without prefixes that is not read-only
+    #[arg(long, value_name = "FILE", requires = "http", help_heading = "HTTP")]
+    tokens: Option<PathBuf>,
+    /// Serve other machines and users on --http without TLS, or without certificates and tokens
+    #[arg(long, requires = "http", help_heading = "HTTP")]
+    insecure_listen: bool,
+}
+
+impl HttpArgs {
+    fn into_options(self) -> Result<Option<HttpOptions>, ConfigError> {
+        let Self { http, tls_cert, tls_key, tls_client_ca, tokens, insecure_listen } = self;
+        let network =
+            Network { grpc: None, http, tls_cert, tls_key, tls_client_ca, tokens, insecure_listen };
+        network.check()?;
+        Ok(http.map(|address| HttpOptions {
+            address,
+            tls: network.tls(),
+            is_for_local_users: network.is_for_local_users(),
+            tokens: network.tokens,
+        }))
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Policy {
     /// Prefer a free executor that has already read the references among the arguments
@@ -139,19 +187,20 @@ enum ClientIdMeaning {
 }
 
 impl SchedulerArgs {
-    fn into_options(self) -> Options {
+    fn into_options(self) -> Result<Options, ConfigError> {
         let protocols = match (self.clients_use_anna, self.anna_only) {
             (true, _) => Protocols::OnlyCloudburst,
             (_, true) => Protocols::OnlyAnna,
             _ => Protocols::Both,
         };
-        Options {
+        Ok(Options {
             ip: self.ip,
             bind: self.bind.unwrap_or(self.ip),
             routing_address: self.routing_address.unwrap_or_else(|| self.ip.to_string()),
             cluster_key: self.cluster_key,
             protocols,
             admin: self.admin,
+            http: self.http.into_options()?,
             otlp_endpoint: self.otlp_endpoint,
             otlp_share: self.otlp_sample,
             config: Config {
@@ -163,9 +212,11 @@ impl SchedulerArgs {
                 places: self.place,
                 prefers_locality: self.policy == Policy::Locality,
                 publishes: self.clients_use_anna,
+                stores_calls: !self.calls_in_memory,
+                address: self.ip.to_string(),
                 ..Config::default()
             },
-        }
+        })
     }
 }
 
@@ -204,7 +255,11 @@ pub fn run(args: SchedulerArgs) -> ExitCode {
         Ok(log) => log,
         Err(error) => return super::fail(&error, super::EXIT_USAGE),
     };
-    match aft_scheduler_daemon::run(args.into_options()) {
+    let options = match args.into_options() {
+        Ok(options) => options,
+        Err(error) => return super::fail(&error, super::EXIT_USAGE),
+    };
+    match aft_scheduler_daemon::run(options) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => super::fail(&error, 1),
     }

@@ -52,6 +52,11 @@ pub fn network_connections_max() -> usize {
     DescriptorBudget::of_this_process().network
 }
 
+/// The most connections over HTTP that a process with [`ServiceSockets`](super::ServiceSockets) should serve.
+pub fn service_http_connections_max() -> usize {
+    DescriptorBudget::of_this_service().network
+}
+
 /// The most connections that the link should accept.
 pub fn link_connections_max() -> usize {
     DescriptorBudget::of_this_process().ports
@@ -87,19 +92,21 @@ impl DescriptorBudget {
         Self::of(limit())
     }
 
-    /// The shares of a process that has only ports, outgoing sockets and a link.
+    /// The shares of a process that has only ports, outgoing sockets, a link and a gateway.
     pub(super) fn of_this_service() -> Self {
         Self::of_service(limit())
     }
 
     fn of_service(limit: usize) -> Self {
         let shares = Self::of(limit);
+        // Each caller waits on a connection of its own, which takes only one descriptor here.
+        let network = shares.ports;
         // The link keeps the share that `link_connections_max` gives it.
-        let others = OWN + shares.ports + 2 * shares.replies.min(REPLIES_MAX);
+        let others = OWN + shares.ports + network + 2 * shares.replies.min(REPLIES_MAX);
         let rest = limit.saturating_sub(others);
         // Connections can arrive faster than they are counted.
         let ports = (rest - rest / 8).clamp(shares.ports, SERVICE_CONNECTIONS_MAX);
-        Self { ports, ..shares }
+        Self { ports, network, ..shares }
     }
 
     fn of(limit: usize) -> Self {
@@ -134,7 +141,7 @@ mod tests {
             let link = DescriptorBudget::of(limit).ports;
             let replies = 2 * service.replies.min(REPLIES_MAX);
             assert!(service.ports > 2 * limit / 5, "{limit}");
-            assert!(service.ports + link + replies + OWN < limit, "{limit}");
+            assert!(service.ports + service.network + link + replies + OWN < limit, "{limit}");
         }
         assert_eq!(DescriptorBudget::of_service(usize::MAX).ports, SERVICE_CONNECTIONS_MAX);
     }

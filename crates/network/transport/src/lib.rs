@@ -59,6 +59,7 @@ use deferred::Deferred;
 use descriptors::DescriptorBudget;
 pub use descriptors::{
     TooFewDescriptors, check_descriptors, link_connections_max, network_connections_max,
+    service_http_connections_max,
 };
 pub use inbox::Inbox;
 use joiner::Joiner;

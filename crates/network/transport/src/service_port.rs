@@ -12,6 +12,11 @@ use super::{TransportError, failed, is_ipv6, set_timeouts};
 /// The most messages that libzmq keeps for each connection. The number is small because a message may be large, and
 /// because the owner leaves messages here when it is full.
 const WAITING_MAX: i32 = 16;
+/// The most replies that libzmq keeps for each connection. It drops further ones, and a DEALER socket may have thousands
+/// of requests whose replies are due at the same moment.
+const UNSENT_MAX: i32 = 20_000;
+/// For how long a closed port goes on sending its replies, in milliseconds.
+const LINGER_MS: i32 = 500;
 /// The most frames of an envelope, and the most bytes of each. An envelope stays in memory until its reply.
 const ENVELOPE_FRAMES_MAX: usize = 16;
 const ENVELOPE_FRAME_BYTES_MAX: usize = 255;
@@ -67,6 +72,7 @@ impl ServicePort {
         let socket = context.socket(kind).map_err(failed("create the socket for", endpoint))?;
         configure(&socket, message_bytes_max).map_err(failed("configure", endpoint))?;
         socket.set_rcvhwm(WAITING_MAX).map_err(failed("configure", endpoint))?;
+        socket.set_sndhwm(UNSENT_MAX).map_err(failed("configure", endpoint))?;
         socket.set_ipv6(is_ipv6(endpoint)).map_err(failed("configure", endpoint))?;
         set_timeouts(&socket).map_err(failed("configure", endpoint))?;
         socket.bind(endpoint).map_err(failed("bind", endpoint))?;
@@ -140,6 +146,12 @@ impl ServicePort {
         // An error means that the client has gone or takes no data, and needs no reply.
         let _ = self.socket.send_multipart(frames, zmq::DONTWAIT);
         self.is_drained = false;
+    }
+
+    /// Closes the port. The replies that libzmq still has may leave until its context ends.
+    pub(super) fn close(self) {
+        // After an error, they are dropped.
+        let _ = self.socket.set_linger(LINGER_MS);
     }
 
     /// Closes the port if it has too many connections, and opens it again later.

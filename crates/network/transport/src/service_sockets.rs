@@ -184,6 +184,16 @@ impl ServiceSockets {
         Duration::ZERO
     }
 
+    /// Whether a pushed message or one on the link waits for a receiver that may still take it.
+    pub fn has_unsent(&self) -> bool {
+        self.outbox.has_unsent() || self.link.has_unsent()
+    }
+
+    /// Closes all sockets, and waits for a moment while libzmq sends the last replies.
+    pub fn close(mut self) {
+        self.ports.drain(..).for_each(ServicePort::close);
+    }
+
     /// The number of pushed messages that were dropped since the start, by reason.
     pub fn drops(&self) -> DropCounts {
         self.outbox.drops()

@@ -11,15 +11,15 @@ use crate::decoding::{
 };
 
 /// A DAG stays in memory. This is enough for the most functions that it may have, with several connections each.
-const DAG_FIELDS_MAX: usize = 200_000;
+pub(crate) const DAG_FIELDS_MAX: usize = 200_000;
 
 /// The client of release 0.9.0 sends its deployments and puts as functions with such names.
 const RESERVED_PREFIX: &str = "_aft.";
 
 const ARGUMENTS: Nested = Nested(&[(1, FLAT)]);
-const FUNCTION_CALL: Nested = Nested(&[(3, ARGUMENTS)]);
+pub(crate) const FUNCTION_CALL: Nested = Nested(&[(3, ARGUMENTS)]);
 const ARGUMENTS_OF_FUNCTION: Nested = Nested(&[(2, ARGUMENTS)]);
-const DAG_CALL: Nested = Nested(&[(2, ARGUMENTS_OF_FUNCTION)]);
+pub(crate) const DAG_CALL: Nested = Nested(&[(2, ARGUMENTS_OF_FUNCTION)]);
 pub(crate) const DAG: Nested = Nested(&[(2, FLAT), (3, FLAT)]);
 
 /// What the messages on one of Cloudburst's ports ask for.
@@ -40,15 +40,7 @@ impl Operation {
 
     pub(crate) fn request(self, message: Bytes) -> Result<Request, BadMessage> {
         check_size("the message", message.len(), MESSAGE_BYTES_MAX)?;
-        let request = self.decode(message)?;
-        let name = match &request {
-            Request::Register(function) => &function.name,
-            Request::CallFunction(call) => &call.name,
-            Request::RegisterDag(dag) => &dag.name,
-            Request::CallDag(call) => &call.name,
-            _ => return Ok(request),
-        };
-        if name.starts_with(RESERVED_PREFIX) { Err(BadMessage::ReservedName) } else { Ok(request) }
+        unreserved(self.decode(message)?)
     }
 
     fn decode(self, message: Bytes) -> Result<Request, BadMessage> {
@@ -73,6 +65,17 @@ impl Operation {
     }
 }
 
+pub(crate) fn unreserved(request: Request) -> Result<Request, BadMessage> {
+    let name = match &request {
+        Request::Register(function) => &function.name,
+        Request::CallFunction(call) => &call.name,
+        Request::RegisterDag(dag) => &dag.name,
+        Request::CallDag(call) | Request::Invoke(call) => &call.name,
+        _ => return Ok(request),
+    };
+    if name.starts_with(RESERVED_PREFIX) { Err(BadMessage::ReservedName) } else { Ok(request) }
+}
+
 fn text(message: &[u8]) -> Result<String, BadMessage> {
     str::from_utf8(message).map(str::to_owned).map_err(BadMessage::undecodable)
 }
@@ -88,7 +91,7 @@ fn dag_call(message: Bytes) -> Result<DagCall, BadMessage> {
 }
 
 /// The scheduler decodes the calls of a chain one at a time, so each may have as many fields as the first.
-fn check_continuations(mut next: Option<Bytes>) -> Result<(), BadMessage> {
+pub(crate) fn check_continuations(mut next: Option<Bytes>) -> Result<(), BadMessage> {
     // A shorter one cannot have too many fields.
     while let Some(encoded) = next.filter(|encoded| encoded.len() > FIELDS_MAX) {
         let Continuation { call, .. } = decode(encoded, &FLAT, FIELDS_MAX)?;
@@ -101,8 +104,8 @@ pub(crate) fn encode(reply: &Reply) -> Vec<u8> {
     match reply {
         Reply::Generic(response) => response.encode_to_vec(),
         Reply::Names(names) => names.encode_to_vec(),
-        // Only gets, puts and commands have these replies. The client reads an empty message as a failure.
-        Reply::Entry(_) | Reply::Written(_) | Reply::Deployed(_) => Vec::new(),
+        // Only gets, puts and commands have other replies. The client reads an empty message as a failure.
+        _ => Vec::new(),
     }
 }
 

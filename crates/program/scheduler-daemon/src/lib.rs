@@ -7,7 +7,8 @@
 //!
 //! - `process` starts and ends the process. `ports` lists and binds the ports, and `server` is the loop that serves them.
 //! - `cloudburst` and `anna` translate the messages of clients, without I/O. `decoding` has the limits that both enforce.
-//! - `commands` has those of the adapter's client and of operators. `responses` finds the clients that have a host name.
+//! - `commands` has those of our client and of operators, and `http` has calls with JSON. Their calls wait for room in the `lobby`.
+//! - `responses` finds the clients that have a host name.
 //! - `insight` has the history of calls and all that operators see of them, and `admin` serves that over HTTP.
 //! - `overload` logs when callers wait or responses are lost.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
@@ -19,7 +20,9 @@ mod commands;
 #[cfg(test)]
 mod damage;
 mod decoding;
+mod http;
 mod insight;
+mod lobby;
 mod mailbox;
 mod overload;
 mod ports;
@@ -28,5 +31,6 @@ mod responses;
 mod server;
 
 pub use aft_scheduler::{Config, Place};
+pub use http::HttpOptions;
 pub use ports::Protocols;
 pub use process::{Options, SchedulerError, run};

@@ -2,11 +2,13 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use aft_cluster::channels::{Channels, KeyOptions, LinkError};
-use aft_grpc_http::{AdminAccess, AdminOptions, GatewayError};
+use aft_grpc_http::{AdminAccess, AdminOptions, GatewayError, Serving};
 use aft_ops::announce::announce;
 use aft_ops::clock::random_seed;
+use aft_ops::signals::Signals;
 use aft_ops::startup::{Process, SystemError, system};
 use aft_ops::{signals, traces};
 use aft_scheduler::Config;
@@ -15,12 +17,17 @@ use aft_transport::{TooFewDescriptors, TransportError, check_descriptors};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
 use crate::admin::Admin;
+use crate::http::{self, Calls, HttpOptions};
 use crate::mailbox::Mailbox;
 use crate::ports::{self, Protocols};
 use crate::responses::Responses;
 use crate::server::{Equipment, Server};
+
+/// The server stops much earlier, unless its thread is stuck.
+const STOP_MAX: Duration = Duration::from_secs(20);
 
 /// Options of a scheduler.
 #[derive(Debug, Clone)]
@@ -37,6 +44,8 @@ pub struct Options {
     pub protocols: Protocols,
     /// Address of the page and the metrics. `None` for no such endpoint.
     pub admin: Option<SocketAddr>,
+    /// The port for calls over HTTP. `None` for no such port.
+    pub http: Option<HttpOptions>,
     /// URL of a collector of traces. Without it, the variables of OpenTelemetry decide.
     pub otlp_endpoint: Option<String>,
     /// Share of the calls that are traced.
@@ -69,9 +78,9 @@ pub enum SchedulerError {
     /// The port of the admin endpoint cannot be opened.
     #[error("cannot listen on {0}: {1}; choose another --admin")]
     AdminPort(SocketAddr, std::io::Error),
-    /// The rule for the admin endpoint cannot be set up.
+    /// The port of HTTP, its files, or the rule for the admin endpoint cannot be set up.
     #[error(transparent)]
-    AdminAccess(#[from] GatewayError),
+    Gateway(#[from] GatewayError),
     /// The sockets cannot be set up.
     #[error(transparent)]
     Sockets(#[from] TransportError),
@@ -84,6 +93,9 @@ pub enum SchedulerError {
     /// The thread that serves has panicked.
     #[error("the scheduler has stopped because of a fault of this program; the log has the cause")]
     Panicked,
+    /// The thread that serves has not ended after a signal.
+    #[error("the scheduler has not stopped within {STOP_MAX:?}, and ends at once")]
+    Stuck,
 }
 
 impl From<LinkError> for SchedulerError {
@@ -118,32 +130,62 @@ pub fn run(options: Options) -> Result<(), SchedulerError> {
         let admin = Admin { ip: options.ip, mailbox: mailbox.clone(), prometheus, access };
         ready += &format!(" admin={}", serve_admin(&runtime, address, admin)?);
     }
+    let calls = Calls { mailbox: mailbox.clone(), deduplicates: options.config.deduplicates };
+    let http = options.http.as_ref().map(|port| serve_http(&runtime, port, calls)).transpose()?;
+    if let Some((address, _)) = &http {
+        ready += &format!(" http={address}");
+    }
     let tracer =
         traces::start(options.otlp_endpoint.as_deref(), options.otlp_share, options.ip.to_string());
     let equipment = Equipment {
         sockets,
-        responses: Responses::new(runtime.handle().clone(), mailbox),
+        responses: Responses::new(runtime.handle().clone(), mailbox.clone()),
         jobs,
         tracer: tracer.map_err(system("a thread for traces"))?,
         seed: random_seed().map_err(system("random bytes"))?,
     };
     let stopped = serve_in_thread(options, equipment)?;
     announce(ready);
-    let signal = runtime.block_on(async {
+    let ended = runtime.block_on(async {
         signals::ignore_hangups(hangup);
         tokio::spawn(channels.follow_key());
-        tokio::select! {
-            signal = signals.termination() => Some(signal),
-            _ = stopped => None,
-        }
+        until_stopped(&mut signals, &mailbox, stopped, http.map(|(_, serving)| serving)).await
     });
     runtime.shutdown_background();
-    let signal = signal.ok_or(SchedulerError::Panicked)?;
+    ended
+}
+
+/// Waits for a signal, and then for the server to stop, or for a second signal.
+async fn until_stopped(
+    signals: &mut Signals,
+    mailbox: &Mailbox,
+    mut stopped: oneshot::Receiver<()>,
+    http: Option<Serving>,
+) -> Result<(), SchedulerError> {
+    let signal = tokio::select! {
+        signal = signals.termination() => signal,
+        _ = &mut stopped => return Err(SchedulerError::Panicked),
+    };
     tracing::info!(
         event = "daemon.ending",
-        "{signal}: ending at once; the calls that have not ended get no result"
+        "{signal}: ending when the calls are finished or handed over"
     );
-    Ok(())
+    let in_order = async {
+        mailbox.run(Server::shut_down).await;
+        stopped.await.map_err(|_| SchedulerError::Panicked)?;
+        // The port has stayed open, because a refusal tells a caller more than a closed connection.
+        if let Some(serving) = http {
+            serving.end().await;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        ended = timeout(STOP_MAX, in_order) => ended.unwrap_or(Err(SchedulerError::Stuck)),
+        signal = signals.termination() => {
+            tracing::info!(event = "daemon.ending", "{signal} again: ending at once; direct calls get no result");
+            Ok(())
+        }
+    }
 }
 
 /// Returns the address, whose port the system has chosen if it was 0.
@@ -159,16 +201,29 @@ fn serve_admin(
     Ok(address)
 }
 
-/// Returns a channel that closes if the thread panics. The scheduler's state may then be half changed, so the process
-/// must end.
+/// Returns the address as [`serve_admin`] does.
+fn serve_http(
+    runtime: &Runtime,
+    options: &HttpOptions,
+    calls: Calls,
+) -> Result<(SocketAddr, Serving), SchedulerError> {
+    let gateway = options.open()?;
+    let address = gateway.addresses().http.unwrap_or(options.address);
+    let serving = gateway.serve_routes(runtime.handle(), calls.into_router(), http::PAGE);
+    Ok((address, serving.map_err(system("the port of --http"))?))
+}
+
+/// Returns a channel that gets a message when the server has stopped in order, and that closes if the thread panics. The
+/// scheduler's state may then be half changed, so the process must end.
 fn serve_in_thread(
     options: Options,
     equipment: Equipment,
 ) -> Result<oneshot::Receiver<()>, SystemError> {
     let (running, stopped) = oneshot::channel();
     let serve = move || {
-        let _running = running;
         Server::new(options, equipment).run();
+        // After a second signal, nobody waits for this.
+        let _ = running.send(());
     };
     let thread = std::thread::Builder::new().name("aft-scheduler".into());
     thread.spawn(serve).map_err(system("a thread"))?;

@@ -1,6 +1,11 @@
 //! The scheduler's loop: one thread that owns the scheduler and all sockets.
+//!
+//! `intake` reads the ports, `commands` and `clients` serve our own client and HTTP, and `stopping` ends the loop.
 
+mod clients;
 mod commands;
+mod intake;
+mod stopping;
 
 use std::collections::hash_map::Entry;
 use std::net::IpAddr;
@@ -12,28 +17,32 @@ use aft_ops::admin::{Check, Readiness};
 use aft_ops::clock::Clock;
 use aft_ops::traces::Tracer;
 use aft_scheduler::{Config, Link, Output, Reply, Request, RequestId, Scheduler};
-use aft_transport::{ClientMessage, Envelope, ServiceSockets};
-use bytes::Bytes;
+use aft_transport::{Envelope, ServiceSockets};
 use foldhash::HashMap;
 use prost::Message;
 use tokio::sync::mpsc;
 
-use crate::anna::{self, Gathering, Restarts};
-use crate::cloudburst::{self, Operation};
+use crate::anna::{Gathering, Restarts};
+use crate::cloudburst;
 use crate::commands::questions::CATALOG_UNREAD;
-use crate::commands::{Conditions, Ticket, Tickets, command_in_registration, takes_calls};
-use crate::decoding::BadMessage;
+use crate::commands::{Conditions, Tickets, Work, takes_calls};
 use crate::insight::{Observer, Records};
+use crate::lobby::Lobby;
 use crate::mailbox::Job;
 use crate::overload::OverloadLog;
 use crate::ports::{self, Service};
 use crate::process::Options;
 use crate::responses::{Response, Responses};
+pub(crate) use clients::Client;
+use commands::Asker;
+use stopping::{Phase, STOPPING};
 
 /// The most messages of one port in a round.
 const CLIENT_MESSAGES_PER_ROUND: usize = 64;
 /// The most messages of sidecars in a round. A call causes several of them, so this is the larger share.
 const SIDECAR_MESSAGES_PER_ROUND: usize = 512;
+/// For how long a round begins further jobs, so that many requests over HTTP cannot hold the other calls up.
+const JOBS_TIME_PER_ROUND: Duration = Duration::from_micros(500);
 /// How often the link is read at most before a tick. A steady stream of messages must not hold up the timers.
 const READS_BEFORE_TICK_MAX: usize = 32;
 /// For how long a response in Anna's protocol waits for its client. A client that restarts at the same address uses the
@@ -55,8 +64,8 @@ enum Requester {
     Caller(Envelope),
     /// One tuple of the gathering with this number.
     Tuple { gathering: u64, index: usize },
-    /// The command with this ticket.
-    Command(Ticket),
+    /// The sender of a command, or of a request over HTTP.
+    Client(Client, Work),
 }
 
 pub(crate) struct Server {
@@ -77,12 +86,22 @@ pub(crate) struct Server {
     restarts: Restarts,
     /// The last number of a request or of a gathering.
     last_number: u64,
-    /// The index of the port with which a round begins.
+    /// The index of the port with which a round begins. The lobby has the index after that of the last port.
     first_port: usize,
+    lobby: Lobby<(Client, Request)>,
+    /// Those of Cloudburst's client that wait for room. They cannot stay in their socket, which also has commands.
+    registrations: Lobby<(Envelope, Request)>,
+    /// How many requests of each kind the scheduler has of such clients.
+    begun: HashMap<Work, usize>,
     tickets: Tickets<Envelope>,
-    conditions: Conditions<Envelope>,
+    conditions: Conditions<Asker>,
     /// Set while the command `finish` keeps new calls out.
     calls_resume_at: Option<Duration>,
+    phase: Phase,
+    /// When a client's command last succeeded.
+    last_done_at: Option<Duration>,
+    /// As in the scheduler's configuration.
+    deduplicates: bool,
     records: Records,
     overload: OverloadLog,
 }
@@ -94,6 +113,7 @@ impl Server {
         let now = clock.now();
         let epoch = Duration::from_nanos(now.wall_ns).saturating_sub(now.elapsed);
         Self {
+            deduplicates: options.config.deduplicates,
             response_patience: options.config.deadline.max(ANNA_PATIENCE),
             scheduler: Scheduler::new(Config { epoch, ..options.config }, now.elapsed, seed),
             sockets,
@@ -108,31 +128,46 @@ impl Server {
             restarts: Restarts::default(),
             last_number: 0,
             first_port: 0,
+            lobby: Lobby::new(),
+            registrations: Lobby::new(),
+            begun: HashMap::default(),
             tickets: Tickets::new(),
             conditions: Conditions::new(),
             calls_resume_at: None,
+            phase: Phase::Serving,
+            last_done_at: None,
             records: Records::new(options.ip, epoch, tracer),
             overload: OverloadLog::default(),
         }
     }
 
-    /// Serves until the process ends.
+    /// Serves until [`Self::shut_down`] has been called, and has done its work.
     pub(crate) fn run(mut self) {
-        loop {
+        while !self.may_end() {
             // From here on, a job that `time_to_sleep` does not see ends the sleep.
             self.sockets.wake().may_sleep();
             self.sockets.wait(self.time_to_sleep());
             self.sockets.tick(self.clock.elapsed());
             // Sidecars come first, because their messages end calls and so make room for new ones.
             self.serve_sidecars();
+            self.admit_registrations();
             self.serve_clients();
             self.tick_if_due();
             self.tick_commands();
-            // One job in a round, so that many requests over HTTP cannot hold the calls up.
-            if let Ok(job) = self.jobs.try_recv() {
-                job(&mut self);
-            }
+            self.run_jobs();
             self.log_overload();
+        }
+        self.end();
+    }
+
+    fn run_jobs(&mut self) {
+        let mut began_at = None;
+        while let Ok(job) = self.jobs.try_recv() {
+            let until = *began_at.get_or_insert_with(|| self.clock.elapsed()) + JOBS_TIME_PER_ROUND;
+            job(self);
+            if self.clock.elapsed() >= until {
+                return;
+            }
         }
     }
 
@@ -143,8 +178,10 @@ impl Server {
     pub(crate) fn readiness(&self) -> Readiness {
         let check =
             |name, holds: bool, why: &str| Check::of(name, (!holds).then(|| why.to_owned()));
-        let mut checks =
-            vec![check("deployments", self.scheduler.versions().is_some(), CATALOG_UNREAD)];
+        let mut checks = vec![
+            check("running", self.phase == Phase::Serving, STOPPING),
+            check("deployments", self.scheduler.versions().is_some(), CATALOG_UNREAD),
+        ];
         if self.services.contains(&Service::Connect) {
             let has_executor = self.scheduler.executors().iter().any(takes_calls);
             checks.push(check("executors", has_executor, "no executor can take calls"));
@@ -159,8 +196,12 @@ impl Server {
         self.responses.resolved(&mut self.sockets, self.clock.elapsed(), name, ip);
     }
 
+    fn has_input(&self) -> bool {
+        !self.jobs.is_empty() || (0..=self.services.len()).any(|port| self.should_read(port))
+    }
+
     fn time_to_sleep(&self) -> Duration {
-        if !self.jobs.is_empty() || (0..self.services.len()).any(|port| self.should_read(port)) {
+        if self.has_input() {
             return Duration::ZERO;
         }
         let wake_at = self.scheduler.next_deadline().min(self.sockets.next_tick());
@@ -186,7 +227,7 @@ impl Server {
     }
 
     fn log_overload(&mut self) {
-        if !self.scheduler.takes_calls() {
+        if !self.scheduler.takes_calls() && self.phase == Phase::Serving {
             self.overload.note_full(self.clock.elapsed());
         }
         self.overload.note_drops(self.sockets.drops());
@@ -204,102 +245,6 @@ impl Server {
             self.carry_out_outputs();
         }
         SIDECAR_MESSAGES_PER_ROUND
-    }
-
-    fn serve_clients(&mut self) {
-        let first_port = self.first_port;
-        for port in (first_port..self.services.len()).chain(0..first_port) {
-            if !self.should_read(port) {
-                continue;
-            }
-            self.serve_port(port);
-            // The port that has taken the last room goes to the back, or it would starve the others.
-            if !self.has_room(port) {
-                self.first_port = (port + 1) % self.services.len();
-            }
-        }
-    }
-
-    fn should_read(&self, port: usize) -> bool {
-        self.sockets.may_have_more(port) && self.has_room(port)
-    }
-
-    fn has_room(&self, port: usize) -> bool {
-        match self.services[port] {
-            // These are answered at once, and leave nothing behind.
-            Service::Connect | Service::AnnaRouting => true,
-            // Operators need their commands most when the scheduler is full.
-            Service::Commands => true,
-            Service::Cloudburst(operation) if operation.is_call() => {
-                self.calls_resume_at.is_none() && self.scheduler.takes_calls()
-            }
-            Service::Cloudburst(_) | Service::AnnaStorage => self.scheduler.takes_requests(),
-        }
-    }
-
-    fn serve_port(&mut self, port: usize) {
-        for _ in 0..CLIENT_MESSAGES_PER_ROUND {
-            let Some(message) = self.sockets.receive(port) else { return };
-            if let Err(why) = self.serve_message(self.services[port], message) {
-                why.log();
-            }
-            if !self.has_room(port) {
-                return;
-            }
-        }
-    }
-
-    /// Fails if the message gives no way to answer it.
-    fn serve_message(
-        &mut self,
-        service: Service,
-        message: ClientMessage,
-    ) -> Result<(), BadMessage> {
-        let envelope = message.envelope.ok_or(BadMessage::NoEnvelope);
-        match service {
-            Service::Connect => {
-                self.sockets.reply(envelope?, self.routing_address.clone().into_bytes());
-            }
-            Service::Cloudburst(operation) => self.serve_caller(operation, envelope?, message.body),
-            Service::Commands => self.serve_command(envelope?, message.body),
-            Service::AnnaRouting => {
-                let response = anna::route(message.body, &self.storage_endpoint)?;
-                self.push(response, ANNA_PATIENCE);
-            }
-            Service::AnnaStorage => self.serve_key_request(message.body)?,
-        }
-        Ok(())
-    }
-
-    fn serve_caller(&mut self, operation: Operation, envelope: Envelope, message: Bytes) {
-        if operation == Operation::Register
-            && let Some(command) = command_in_registration(&message)
-        {
-            return self.serve_command(envelope, command);
-        }
-        match operation.request(message) {
-            Ok(request) => self.submit(Requester::Caller(envelope), request),
-            Err(why) => {
-                why.log();
-                self.sockets.reply(envelope, operation.refusal(&why));
-            }
-        }
-    }
-
-    fn serve_key_request(&mut self, message: Bytes) -> Result<(), BadMessage> {
-        let (gathering, requests) = Gathering::begin(message)?;
-        if gathering.is_complete() {
-            self.push(gathering.into_response(), ANNA_PATIENCE);
-            return Ok(());
-        }
-        let number = self.next_number();
-        let (endpoint, request_id) = gathering.sender();
-        self.restarts.begin(endpoint, request_id, number);
-        self.gatherings.insert(number, gathering);
-        for (index, request) in requests {
-            self.submit(Requester::Tuple { gathering: number, index }, request);
-        }
-        Ok(())
     }
 
     fn next_number(&mut self) -> u64 {
@@ -337,10 +282,7 @@ impl Server {
                 self.sockets.reply(envelope, cloudburst::encode(&reply));
             }
             Some(Requester::Tuple { gathering, index }) => self.gather(gathering, index, reply),
-            Some(Requester::Command(ticket)) => {
-                self.tickets.end(self.clock.elapsed(), ticket, result_of_command(reply));
-                self.send_ticket_replies();
-            }
+            Some(Requester::Client(client, work)) => self.reply_to_client(client, work, reply),
             None => {}
         }
     }
@@ -358,17 +300,6 @@ impl Server {
 
     fn push(&mut self, response: Response, patience: Duration) {
         self.responses.push(&mut self.sockets, self.clock.elapsed(), response, patience);
-    }
-}
-
-/// A put has no version, and so gives 0.
-fn result_of_command(reply: Reply) -> Result<u32, String> {
-    match reply {
-        Reply::Deployed(result) => result,
-        Reply::Written(result) => result.map(|()| 0),
-        Reply::Generic(_) | Reply::Names(_) | Reply::Entry(_) => {
-            Err("the scheduler has given the reply of another request".to_owned())
-        }
     }
 }
 

@@ -34,7 +34,7 @@ pub(super) fn answer(tuple: &mut KeyTuple, reply: Reply) {
         Reply::Entry(entry) => answer_get(tuple, entry.unwrap_or_default()),
         Reply::Written(Ok(())) => {}
         // The scheduler has logged why it refuses the write. No get or put has one of the other replies.
-        Reply::Written(Err(_)) | Reply::Generic(_) | Reply::Names(_) | Reply::Deployed(_) => {
+        _ => {
             tuple.set_error(AnnaError::Invalid);
         }
     }

@@ -16,7 +16,7 @@ const CHECK_EACH: Duration = Duration::from_millis(20);
 /// Further commands get their reply at once.
 const COMMANDS_MAX: usize = 256;
 /// The most bytes of the names for which one command waits.
-const NAMES_BYTES_MAX: usize = 256 << 10;
+pub(super) const NAMES_BYTES_MAX: usize = 256 << 10;
 /// The most executors that a reply names.
 const NAMED_MAX: usize = 100;
 
@@ -36,27 +36,27 @@ pub(crate) enum Condition {
 
 impl Condition {
     /// The error is the reply.
-    pub(crate) fn ready(executors: Vec<String>) -> Result<Self, CommandReply> {
+    pub(crate) fn ready(executors: Vec<String>) -> Result<Self, Box<CommandReply>> {
         let bytes: usize = executors.iter().map(|name| size_of::<String>() + name.len()).sum();
         if bytes > NAMES_BYTES_MAX {
-            return Err(failed("too many executors are named; wait for fewer at a time"));
+            return Err(failed("too many executors are named; wait for fewer at a time").into());
         }
         Ok(Self::Ready(executors))
     }
 
     /// The error is the reply.
-    pub(crate) fn catalog(application: String) -> Result<Self, CommandReply> {
+    pub(crate) fn catalog(application: String) -> Result<Self, Box<CommandReply>> {
         let checked = check_size("the name", application.len(), NAMES_BYTES_MAX);
-        checked.map(|()| Self::Catalog(application)).map_err(failed)
+        checked.map(|()| Self::Catalog(application)).map_err(|why| failed(why).into())
     }
 
     /// The error is the reply.
-    pub(crate) fn drained(observer: &Observer, ip: String) -> Result<Self, CommandReply> {
+    pub(crate) fn drained(observer: &Observer, ip: String) -> Result<Self, Box<CommandReply>> {
         if observer.scheduler.executors().iter().any(|executor| is_at(executor, &ip)) {
             return Ok(Self::Drained(ip));
         }
         let why = format!("the scheduler {} knows no executor at {ip:.100}", observer.ip);
-        Err(failed(printable(&why)))
+        Err(failed(printable(&why)).into())
     }
 
     /// Returns the reply as of now, and whether waiting cannot change it.

@@ -60,7 +60,7 @@ pub(crate) fn after_cancel(
     observer: &Observer,
     name: &str,
     cancellation: Cancellation,
-) -> Result<Condition, CommandReply> {
+) -> Result<Condition, Box<CommandReply>> {
     match cancellation {
         Cancellation::Cancelled(stories) | Cancellation::MayCommit(stories) => {
             Ok(Condition::Ended(stories))
@@ -68,14 +68,15 @@ pub(crate) fn after_cancel(
         Cancellation::Ambiguous(count) => {
             let stories = observer.scheduler.stories(name);
             let example = stories.first().map_or("", |story| &story.id);
-            Err(failed(text::printable(&format!(
+            let why = format!(
                 "{count} unfinished calls have this client_id or output key; name one of them by its id, such as {example}"
-            ))))
+            );
+            Err(failed(text::printable(&why)).into())
         }
         // Of the calls in the history, the operator means the latest one.
         Cancellation::NotFound => Err(match observer.find(name).calls.get(..1) {
-            Some(latest) => verdicts(latest),
-            None => failed(NOT_FOUND),
+            Some(latest) => verdicts(latest).into(),
+            None => failed(NOT_FOUND).into(),
         }),
     }
 }
