@@ -91,6 +91,13 @@ def test_no_call_goes_to_a_scheduler_that_is_stopping_or_paused(scheduler, clien
     assert (stopping.received, paused.received) == ([], [])
 
 
+def test_a_client_with_a_short_timeout_leaves_a_paused_scheduler(scheduler, client_of):
+    client = client_of(scheduler(ping=SILENCE), scheduler(RESULT))
+    with pytest.raises(aft_cloudburst.Unavailable):
+        client.call_dag("sell", {}, True, timeout=0.2)
+    assert client.call_dag("sell", {}, True, timeout=delivery._SILENCE_S - 0.1) == 7
+
+
 def test_a_call_that_a_stopping_scheduler_has_ended_runs_at_the_next_one(scheduler, client_of):
     def stop(_command):
         first.ping = STOPPING
@@ -188,6 +195,15 @@ def test_a_read_that_the_scheduler_has_forgotten_is_repeated(scheduler, client_o
     forgetful = scheduler(PENDING, UNKNOWN, {"state": DONE, "entries": [{"key": "lamps"}]})
     assert client_of(forgetful).get_object("lamps", "none") == "none"
     assert forgetful.kinds() == ["read", "follow", "read"]
+
+
+def test_a_change_that_may_have_been_stored_is_no_refusal(scheduler, client_of):
+    reply = {
+        "state": FAILED,
+        "text": "the store says: late; the change may have been stored, so repeat it",
+    }
+    with pytest.raises(aft_cloudburst.OutcomeUnknown):
+        client_of(scheduler(reply)).delete_dag("sell")
 
 
 def test_a_rollback_is_never_sent_twice(scheduler, client_of):

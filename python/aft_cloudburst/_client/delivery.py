@@ -85,6 +85,8 @@ class _Delivery:
         self._is_in_doubt = False
         #: The scheduler of such an attempt has only been silent, and so may still run it.
         self._may_still_run = False
+        #: The current attempt has a connection on which it can send the command.
+        self._has_reached_scheduler = False
         self._call_id = ""
 
     def run(self) -> Steps[Any]:
@@ -96,8 +98,10 @@ class _Delivery:
                 return (yield from self._attempt(address))
             except _Retry:
                 pass
-            if self._limit.left_s():
+            # A client whose timeout is shorter than any silence must leave a dead scheduler, too.
+            if self._limit.left_s() or not self._has_reached_scheduler:
                 self._schedulers.leave(address)
+            if self._limit.left_s():
                 if time.monotonic() - began >= _SILENCE_S:
                     self._schedulers.warn(self._cause)
                 # The jitter keeps the clients of a restarted scheduler from arriving at once.
@@ -107,10 +111,12 @@ class _Delivery:
                 raise self._timeout()
 
     def _attempt(self, address: Address) -> Steps[Any]:
+        self._has_reached_scheduler = False
         if not (yield from self._connect(address)):
             raise _Retry
         if self._rules.doubt:
             yield from self._prepare()
+        self._has_reached_scheduler = True
         if self._rules.has_ticket:
             self._command.ticket = os.urandom(_TICKET_BYTES)
         sent_at = time.monotonic()

@@ -95,6 +95,8 @@ class FunctionTraceback(Exception):
     """The cause of a ``CallFailed``, with which Python prints the function's traceback."""
 
 
+#: The scheduler has only these words for a change of DAGs whose commit has had no clear reply.
+_CHANGE_IN_DOUBT = "the change may have been stored"
 _OF_FAULTS: Dict[int, Type[Error]] = {
     messages.CONFLICT: Conflict,
     messages.CANCELLED: Cancelled,
@@ -126,4 +128,6 @@ def of_call(fault: Any, call_id: str) -> Error:
 
 def of_refusal(reply: Any, subject: str) -> Error:
     """Make the exception for a ``CommandReply`` that has failed."""
+    if _CHANGE_IN_DOUBT in reply.text:
+        return OutcomeUnknown(subject + reply.text)
     return _OF_REFUSALS.get(reply.error, Refused)(subject + reply.text)

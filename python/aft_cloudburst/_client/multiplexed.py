@@ -5,6 +5,7 @@ import itertools
 import math
 import os
 import socket
+import time
 from typing import Any, Dict, List, Optional, Tuple, TypeVar, Union
 
 from . import zmtp
@@ -107,23 +108,27 @@ class _Link(Link, asyncio.Protocol):
         return self._counted_bytes - waiting_bytes
 
     async def _wait(self, request_id: bytes, wait_s: float, silence_s: float) -> Any:
-        until = self._loop.time() + wait_s
+        until = time.monotonic() + wait_s
         waiter = self._waiters[request_id] = self._loop.create_future()
-        timer: Any = None
+        timer: asyncio.TimerHandle
 
-        def watch(earlier_progress: Optional[int]) -> None:
+        def watch(progress_before: int, silent_at: float) -> None:
             nonlocal timer
-            left_s = until - self._loop.time()
-            progress = self._progress()
-            if progress == earlier_progress:
+            now = time.monotonic()
+            if self._progress() != progress_before:
+                silent_at = now + silence_s
+            elif now >= min(until, silent_at):
+                # If the scheduler's machine has died, only a new connection finds that out.
                 self.is_usable = False
+            if now >= min(until, silent_at):
                 _wake(waiter, _SILENCE)
-            elif left_s > silence_s:
-                timer = self._loop.call_later(silence_s, watch, progress)
             else:
-                timer = self._loop.call_later(left_s, _wake, waiter, _SILENCE)
+                timer = self._loop.call_later(
+                    min(until, silent_at) - now, watch, self._progress(), silent_at
+                )
 
-        watch(None)
+        first_s = min(wait_s, silence_s)
+        timer = self._loop.call_later(first_s, watch, self._progress(), time.monotonic() + silence_s)
         try:
             return await waiter
         finally:
