@@ -59,12 +59,24 @@ def test_a_cluster_is_run(local: LocalCluster) -> None:
     assert not local.directory.exists()
 
 
-def test_the_quick_start_counts_faults_only_without_aft() -> None:
-    command = [sys.executable, str(ROOT / "python/examples/three_nodes/orders.py")]
-    printed = subprocess.check_output(command, env={**os.environ, "AFT_BIN": str(BINARY)}, text=True)
-    rows = [line.split() for line in printed.splitlines()[-3:]]
+def test_the_example_for_the_six_sockets_aborts_commits_and_replays(local: LocalCluster) -> None:
+    local.nodes("up", "2", "--store", "anna")
+    local.environment["AFT_BIN"] = str(BINARY)
+    ended = local.run(sys.executable, "-W", "error", str(ROOT / "python/examples/six_sockets.py"))
+    assert (ended.returncode, ended.stderr) == (0, "")
+    outcomes = [line.removeprefix("the order ") for line in ended.stdout.splitlines()]
+    assert outcomes == ["is aborted", "ships b'lamp'", "has taken effect before"]
+
+
+def test_the_quick_start_counts_faults_only_without_transactions(place: Path) -> None:
+    cluster = LocalCluster(place)
+    cluster.environment |= {"AFT_BIN": str(BINARY), "TMPDIR": str(place)}
+    ended = cluster.run(sys.executable, str(ROOT / "python/examples/three_nodes/orders.py"))
+    assert ended.returncode == 0, ended.stderr
+    rows = [line.split() for line in ended.stdout.splitlines()[-3:]]
     assert {row[0]: row[-1] for row in rows} == {"fractured": "0", "doubled": "0", "lost": "0"}
     assert sum(int(row[-2]) for row in rows) > 0
+    assert (cluster.processes(), list(place.iterdir())) == ([], [])
 
 
 def test_a_cluster_on_redis_supports_isolation_and_keeps_its_data(local: LocalCluster) -> None:
