@@ -47,7 +47,7 @@ class Nodes:
         *ips, self.manager_ip, self.anna_ip = (ip for ip, _ in on_this_machine(5))
         self.ips = dict(zip(CONTAINERS, ips, strict=True))
         self.objects = rendered("overlays/cloudburst")
-        self._processes: list[subprocess.Popen[bytes]] = []
+        self.processes: list[subprocess.Popen[bytes]] = []
         self._pods = 0
         self._probes: list[list[str]] = []
         self._scheduler_probe = ""
@@ -103,9 +103,10 @@ class Nodes:
         return [home / container["name"] for container in containers]
 
     def stop_cloudburst(self) -> None:
-        while self._processes:
-            process = self._processes.pop()
-            os.killpg(process.pid, signal.SIGKILL)
+        while self.processes:
+            process = self.processes.pop()
+            if process.returncode is None:
+                os.killpg(process.pid, signal.SIGKILL)
             process.wait()
 
     def count_ready_executors(self) -> int:
@@ -146,7 +147,7 @@ class Nodes:
         process = subprocess.Popen(
             command, cwd=home, env=self.environment | given, start_new_session=True
         )
-        self._processes.append(process)
+        self.processes.append(process)
 
 
 def moved(text: str, paths: dict[str, Path]) -> str:
@@ -207,7 +208,12 @@ def test_dags_run_over_two_nodes_until_the_overlay_is_removed(nodes: Nodes) -> N
     assert first["future"].startswith("aft-future-"), "only a future with a lifetime has such a key"
     assert all((home / "built").exists() for home in homes), "other commands of the script still run"
 
-    # `create` restarts Cloudburst in this way.
+    # `create` restarts Cloudburst in this way. A kubelet signals only a container's first process.
+    container = nodes.processes[0]
+    (pid_file,) = homes[0].parent.glob("*/scheduler.pid")
+    assert int(pid_file.read_text()) == container.pid
+    container.terminate()
+    assert container.wait(WAIT_S) == 0
     nodes.stop_cloudburst()
     until(lambda: nodes.count_ready_executors() == 0, WAIT_S)
     for workload in workloads:
