@@ -73,8 +73,15 @@ def test_a_serial_history_is_right(has_isolation):
         (Fault("pause-scheduler", 21, 30), {"no answer"}),
     ],
 )
-def test_only_the_death_of_its_scheduler_excuses_a_missing_answer(fault, rules):
-    assert broken(call(PAY, 20), EMPTY, faults=[fault]) == rules
+@pytest.mark.parametrize("without_future", [{}, {"is_direct": True, "name": "direct"}])
+def test_only_the_death_of_its_scheduler_excuses_a_missing_answer(fault, rules, without_future):
+    assert broken(call(PAY, 20, **without_future), EMPTY, faults=[fault]) == rules
+
+
+@pytest.mark.parametrize("final", [EMPTY, WITH_PAYMENT])
+def test_nothing_excuses_a_future_without_an_answer(final):
+    death = Fault("kill-scheduler", 21, 30, dead={0})
+    assert broken(call(PAY, 20, name="future"), final, faults=[death]) == {"lost call"}
 
 
 @ON_BOTH_STORES
@@ -219,6 +226,42 @@ def test_with_isolation_levels_members_appear_together_with_their_call(half):
     history = recorded, call(AUDIT, 0, half), end(s=[4], x=[4], y=[4])
     assert broken(*history) == {"fractured read"}
     assert not broken(*history, has_isolation=False)
+
+
+def joined(*calls, began=0):
+    """The rules that these calls break, beside a recorded transfer and an addition at this time."""
+    adders = call(RECORD, 0, saw(x=[], y=[])), call(JOIN, began, saw())
+    return broken(*adders, *calls, end(s=[4, 5], x=[4], y=[4]))
+
+
+def test_only_the_last_adder_of_a_set_must_be_seen_whole():
+    half = call(AUDIT, 0, saw(s=[4, 5], x=[]))
+    assert not joined(half)
+    assert not joined(half, call(Operation(7), 0, saw(s=[4])))
+    assert joined(half, call(Operation(7), 0, saw(s=[5]))) == {"fractured read"}
+    assert joined(half, began=-2) == {"fractured read"}
+
+
+def test_all_readers_of_a_version_fit_the_same_last_adder():
+    adders = [
+        call(Operation(number, {key: 0}, frozenset("s")), 0, saw())
+        for number, key in ((6, "x"), (7, "y"))
+    ]
+    history = *adders, call(AUDIT, 0, saw(s=[6, 7], x=[])), end(s=[6, 7], x=[6], y=[7])
+    assert not broken(*history)
+    assert broken(*history, call(Operation(10), 0, saw(s=[6, 7], y=[]))) == {"fractured read"}
+
+
+def test_the_versions_of_a_set_follow_each_other():
+    rivals = call(AUDIT, 0, saw(s=[4])), call(Operation(7), 0, saw(s=[5]))
+    assert joined(*rivals) == {"fractured read"}
+
+
+def test_no_member_is_seen_without_the_key_that_all_adders_write():
+    first, second = (Operation(number, {"x": 0}, frozenset("s")) for number in (6, 7))
+    history = call(first, 0, saw(x=[])), call(second, 0, saw(x=[6])), end(s=[6, 7], x=[6, 7])
+    assert not broken(*history, call(AUDIT, 0, saw(s=[6], x=[6])))
+    assert broken(*history, call(AUDIT, 0, saw(s=[6, 7], x=[6]))) == {"fractured read"}
 
 
 @ON_BOTH_STORES

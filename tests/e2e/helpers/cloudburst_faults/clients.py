@@ -78,19 +78,24 @@ class Clients:
             return is_queued or any(since <= call.began <= until for call in self._awaited)
 
     def reconnect(self, scheduler: int) -> None:
-        """Do what the manual asks for after a scheduler's restart: connect again, and repeat the ids."""
+        """Connect again after a scheduler's restart, and give up its calls that have no future.
+
+        The client repeats all ids, so that duplicates also race with the calls that are taken up.
+        """
         with self._lock:
             waiting = [socket for socket, call in self._sent.items() if call.scheduler == scheduler]
             for socket in [*waiting, *self._free.pop(scheduler, ())]:
                 self._sent.pop(socket, None)
                 socket.close(linger=0)
             for call in [call for call in self._awaited if call.scheduler == scheduler]:
-                self._repeat(self._awaited.pop(call).request)
+                self._repeat(self._awaited[call].request)
+                if not call.has_future:
+                    del self._awaited[call]
 
     def read_futures_again(self) -> None:
         """Find the values that have replaced earlier ones, or have come after the client gave up."""
         for call in self.calls:
-            if call.name and not call.is_direct:
+            if call.has_future:
                 with self._lock:
                     self._take_futures()
                     if stored := self._store.lww(call.name):
@@ -167,7 +172,7 @@ class Clients:
     def _poll_futures(self) -> None:
         for call, awaited in list(self._awaited.items()):
             now = self._now()
-            if call.name and not call.is_direct and now >= awaited.poll_at:
+            if call.has_future and now >= awaited.poll_at:
                 awaited.poll_at = now + min(0.01 + (now - call.began) / 5, 1)
                 self._store.poll(call.name)
 

@@ -67,6 +67,9 @@ def _killed(process: Process) -> Iterator[str]:
 
 @contextlib.contextmanager
 def _rebooted(machine: Machine) -> Iterator[str]:
+    if not machine.is_on:
+        yield ""
+        return
     machine.power_off()
     try:
         yield machine.name
@@ -96,6 +99,8 @@ class Kind(NamedTuple):
 
 
 _BRIEF = (0, 3)
+#: Long enough for another scheduler to take over the stored calls.
+_BEYOND_TAKEOVER = (13, 17)
 #: Of two faults, the earlier one in this list begins first, because the later may remove its target.
 KINDS = [
     Kind("cut-node-node", lambda at: _cut(at.node.machine, at.peers[0])),
@@ -110,6 +115,9 @@ KINDS = [
     Kind("pause-executor", lambda at: _paused(at.node.machine, at.executor())),
     Kind("pause-worker", lambda at: _paused(at.node.machine, at.worker())),
     Kind("pause-scheduler", lambda at: _paused(at.scheduler.machine, at.scheduler.pid)),
+    Kind(
+        "stall-scheduler", lambda at: _paused(at.scheduler.machine, at.scheduler.pid), _BEYOND_TAKEOVER
+    ),
     Kind("kill-sidecar", lambda at: _killed(at.node.sidecar), (0, 5)),
     Kind("kill-store", lambda at: _killed(at.durable_server), (0, 5), needs_durable_store=True),
     Kind("kill-worker", lambda at: _crashed(at.node.machine, at.worker()), _BRIEF, is_crash=True),
@@ -117,6 +125,12 @@ KINDS = [
     Kind("kill-scheduler", lambda at: _killed(at.scheduler), _BRIEF, kills_scheduler=True),
     Kind("reboot-node", lambda at: _rebooted(at.node.machine), (0, 8)),
     Kind("reboot-scheduler", lambda at: _rebooted(at.scheduler.machine), _BRIEF, kills_scheduler=True),
+    Kind(
+        "lose-scheduler",
+        lambda at: _rebooted(at.scheduler.machine),
+        _BEYOND_TAKEOVER,
+        kills_scheduler=True,
+    ),
 ]
 
 

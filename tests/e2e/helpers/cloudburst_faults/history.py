@@ -80,6 +80,11 @@ class Call:
     #: Each direct response, or each value that the future had.
     answers: list[Answer] = field(default_factory=list)
 
+    @property
+    def has_future(self) -> bool:
+        """Whether the scheduler has returned a future, and has thereby promised an answer."""
+        return bool(self.name) and not self.is_direct
+
     def has(self, outcome: Outcome) -> bool:
         return any(answer.outcome is outcome for answer in self.answers)
 
@@ -100,7 +105,7 @@ class Fault:
     target: str = ""
     #: Whether it has killed a process in which functions run.
     is_crash: bool = False
-    #: The schedulers that have lost their calls.
+    #: The schedulers that have lost their memory, and with it the calls that have no future.
     dead: frozenset[int] = frozenset()
 
     def overlaps(self, began: float, ended: float) -> bool:
@@ -125,22 +130,22 @@ class History:
             "with an id": sum(call.operation.has_id for call in calls),
             "repeated": len(calls) - len({call.operation.number for call in calls}),
             "with members": sum(bool(call.operation.additions) for call in calls),
+            "answered after their scheduler's death": sum(map(self._has_outlived_its_scheduler, calls)),
         }
         answers = Counter(map(_first_answer, calls))
         faults = Counter(fault.kind for fault in self.faults)
-        longest = max(map(self._latency, calls), default=0)
+        longest = max((call.answers[0].at - call.began for call in calls if call.answers), default=0)
         return (
             f"{len(calls)} calls: {_listed(kinds)}\n"
             f"answers: {_listed(answers)}; the slowest took {longest:.1f} s\n"
             f"{len(self.deployments)} deployments, {len(self.faults)} faults: {_listed(faults)}"
         )
 
-    def _latency(self, call: Call) -> float:
-        """A client stops polling when its scheduler has died, and sees that future only at the end."""
-        answered = call.answers[0].at if call.answers else call.began
+    def _has_outlived_its_scheduler(self, call: Call) -> bool:
+        if not (call.has_future and call.answers):
+            return False
         deaths = (fault for fault in self.faults if call.scheduler in fault.dead)
-        is_abandoned = any(call.began <= death.ended <= answered for death in deaths)
-        return 0 if is_abandoned else answered - call.began
+        return any(call.began < death.began < call.answers[0].at for death in deaths)
 
 
 def _first_answer(call: Call) -> str:

@@ -1,7 +1,7 @@
 """Checks a history against the promises of docs/cloudburst/functions.md and failures.md.
 
 The judge reads no log and no store. It looks at the faults only where a promise has a condition,
-such as a scheduler that lives.
+such as a scheduler that lives until it has answered a direct call.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from cloudburst_faults.history import Answer, Call, History, Outcome, Read
 from cloudburst_faults.serial_order import cycle_among
+from cloudburst_faults.set_versions import View, fractures
 
 #: The default of the scheduler's `--deadline`.
 DEADLINE_S = 60
@@ -49,8 +50,11 @@ def _violations_of_answers(history: History) -> Iterator[Violation]:
 
 
 def _loss_has_a_cause(call: Call, history: History) -> Iterator[Violation]:
+    """A call with a future is stored, so no fault excuses its loss."""
     deaths = (fault for fault in history.faults if call.scheduler in fault.dead)
-    if not any(death.overlaps(call.began, call.began + LOST_AFTER_S) for death in deaths):
+    if call.has_future:
+        yield Violation("lost call", f"{call} got a future, but no answer")
+    elif not any(death.overlaps(call.began, call.began + LOST_AFTER_S) for death in deaths):
         yield Violation("no answer", f"{call} got no answer, although its scheduler lived")
 
 
@@ -115,6 +119,8 @@ class _Data:
             yield from self._reads_are_atomic(call, answer)
             yield from self._reads_are_fresh(call, answer)
             yield from self._code_is_current(call, answer)
+        if self._has_isolation:
+            yield from self._sets_are_atomic()
         yield from self._final_state_is_complete()
 
     def _repeats_get_one_result(self) -> Iterator[Violation]:
@@ -158,12 +164,23 @@ class _Data:
         values = {read.key: read.entries for read in reads}
         if any(read.entries != values[read.key] for read in reads):
             yield Violation("unrepeatable read", f"{call} read {reads}")
-        writers = {number for read in reads for number in self._authors_of(read)}
+        # The earlier entries of a list only tell of overwritten versions. Sets have a rule of their own.
+        writers = {read.entries[-1] for read in reads if read.entries and read.key not in self._sets}
         for writer in writers & self._operations.keys():
             for key in self._operations[writer].keys & values.keys():
                 if self._misses(values[key], writer, key):
                     text = f"{call} read a write of operation {writer}, but {values[key]} in {key}"
                     yield Violation("fractured read", text)
+
+    def _sets_are_atomic(self) -> Iterator[Violation]:
+        views: dict[str, dict[frozenset[int], list[View]]] = defaultdict(lambda: defaultdict(list))
+        for call, answer in self._results:
+            values = {read.key: read.entries for read in answer.reads}
+            for key in values.keys() & self._sets:
+                views[key][frozenset(values[key])].append((call, values))
+        for key, versions in views.items():
+            for text in fractures(key, versions, self._operations, self._precedes):
+                yield Violation("fractured read", text)
 
     def _reads_are_fresh(self, call: Call, answer: Answer) -> Iterator[Violation]:
         began = self._first_start(call)
@@ -227,10 +244,6 @@ class _Data:
     def _is_list(self, key: str) -> bool:
         return key not in self._sets and key not in self._outputs
 
-    def _authors_of(self, read: Read) -> tuple[int, ...]:
-        """The operations whose own writes are in a value. A list only tells of the earlier ones."""
-        return read.entries if read.key in self._sets else read.entries[-1:]
-
     def _amount(self, number: int, key: str) -> int | None:
         """What an operation adds to the balance of a key. `None` if it does not write that key."""
         operation = self._operations.get(number)
@@ -241,6 +254,9 @@ class _Data:
     def _began(self, number: int) -> float:
         """The earliest time at which an operation can have committed."""
         return min((call.began for call in self._candidates[number]), default=float("inf"))
+
+    def _precedes(self, first: int, second: int) -> bool:
+        return self._answered.get(first, float("inf")) < self._began(second)
 
     def _first_start(self, call: Call) -> float:
         """A repeated call may return the result of an earlier call with its id."""
@@ -254,5 +270,4 @@ class _Data:
             return True
         # A concurrent call may have overwritten the update, so the value must be provably older.
         author = entries[-1]
-        is_earlier = self._answered.get(author, float("inf")) < self._began(writer)
-        return is_earlier or author in self._bases.get((writer, key), ())
+        return self._precedes(author, writer) or author in self._bases.get((writer, key), ())

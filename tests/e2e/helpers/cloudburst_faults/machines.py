@@ -29,6 +29,10 @@ class Machine:
         self._space = f"{network.bridge}-{number}"
         self.power_on()
 
+    @property
+    def is_on(self) -> bool:
+        return self._space in self._network.spaces
+
     def power_on(self) -> None:
         self.ip, self.on = self._network.join(self._number)
 

@@ -122,7 +122,7 @@ class Run:
     def _round(self, kinds: Sequence[Kind]) -> list[Kind]:
         """Inject faults, repair them, and wait for the cluster. Return those that hit nothing."""
         if any(kind.kills_scheduler for kind in kinds):
-            # Otherwise this death would excuse the calls that earlier faults have lost.
+            # Otherwise this death would excuse the direct calls that earlier faults have lost.
             self._wait_for_answers(until=self._now())
         with contextlib.ExitStack() as repairs:
             injected = [self._inject(kind, repairs) for kind in kinds]

@@ -17,7 +17,8 @@ _LINKS = {REGISTERED: ("ab", "bd"), DEPLOYED: ("ab", "ac", "bd", "cd")}
 #: The workload moves on to other keys after this many operations, so that the lists stay short.
 _OPERATIONS_PER_GROUP = 120
 _GROUPS_AT_ONCE = 3
-_KEYS_OF_KIND = {"list": 4, "account": 4, "set": 3}
+_KEYS_OF_KIND = {"list": 4, "account": 4, "set": 3, "paid": 1, "revenue": 1}
+_LISTS, _SETS = ("list", "account", "revenue"), ("set", "paid")
 
 
 class Step(NamedTuple):
@@ -88,7 +89,9 @@ class Workload:
         self._made += 1
         first = self._made // _OPERATIONS_PER_GROUP
         group = (first + chance.randrange(_GROUPS_AT_ONCE)) % len(self._groups)
-        writes = chance.choice([self._append, self._transfer, self._pay, self._add, None, None])
+        writes = chance.choice(
+            [self._append, self._transfer, self._record, self._pay, self._add, None, None]
+        )
         steps = writes(group) if writes else []
         written = {step.key for step in steps}
         others = [step for step in _gets(group) if step.key not in written]
@@ -114,7 +117,13 @@ class Workload:
         return [Step("update", payer, -amount), Step("update", payee, amount)]
 
     def _pay(self, group: int) -> list[Step]:
-        """A transfer that a set records, as in the manual."""
+        """As in the manual, each adder of this set writes the revenue, so no reader sees only one."""
+        paid, revenue = _keys(group, "paid", "revenue")
+        addition = Step(self._random.choice(["add", "get and add"]), paid)
+        return [addition, Step("update", revenue, self._random.randint(1, 100))]
+
+    def _record(self, group: int) -> list[Step]:
+        """A transfer that a set records."""
         return [Step("get and add", self._random.choice(_keys(group, "set"))), *self._transfer(group)]
 
     def _add(self, group: int) -> list[Step]:
@@ -146,13 +155,13 @@ def _keys(group: int, *kinds: str) -> list[str]:
 
 
 def _creations(group: int) -> list[Step]:
-    updates = [Step("update", key) for key in _keys(group, "list", "account")]
-    return updates + [Step("add", key) for key in _keys(group, "set")]
+    updates = [Step("update", key) for key in _keys(group, *_LISTS)]
+    return updates + [Step("add", key) for key in _keys(group, *_SETS)]
 
 
 def _gets(group: int) -> list[Step]:
-    gets = [Step("get", key) for key in _keys(group, "list", "account")]
-    return gets + [Step("get set", key) for key in _keys(group, "set")]
+    gets = [Step("get", key) for key in _keys(group, *_LISTS)]
+    return gets + [Step("get set", key) for key in _keys(group, *_SETS)]
 
 
 def _get_of_output(group: int) -> Step:
