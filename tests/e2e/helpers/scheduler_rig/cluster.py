@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import os
+import signal
 import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
+
+import aft_cloudburst
 
 from cloudburst_cluster import PATIENCE_S, ROOT
 from cloudburst_faults.machines import Process
-from daemon import BINARY
+from daemon import BINARY, until
 from places import temporary_place
 from scheduler_rig import sites
 from scheduler_rig.client import Client, installation
@@ -59,22 +62,39 @@ class SchedulerCluster:
             "OPENBLAS_NUM_THREADS": "1",
         }
         self._sidecars: dict[str, Process] = {}
+        self._schedulers: list[Process] = []
+        self.store_options: Sequence[str] = ()
         self.scheduler_ips = [machine.ip for machine in self._heads]
 
     def start(self, store_options, transport: str, placed: Mapping[str, str], options) -> None:
         """`placed` has the node of each function that must not run elsewhere."""
         subprocess.run([BINARY, "keys", "new", self._key], check=True, capture_output=True)
-        schedulers = [self._scheduler(machine, placed, options) for machine in self._heads]
+        self.store_options = store_options
+        self._schedulers = [self._scheduler(machine, placed, options) for machine in self._heads]
         self._sidecars = {name: self._sidecar(name, store_options) for name in self._nodes}
-        self._start_daemons(*schedulers, *self._sidecars.values())
+        self._start_daemons(*self._schedulers, *self._sidecars.values())
         for node in self._nodes:
             for thread in _THREADS:
                 self._executor(node, thread, transport).start()
-        self.wait_for(lambda: all(map(self._knows_all_executors, schedulers)), "the executors")
+        self.wait_for(lambda: all(map(self._knows_all_executors, self._schedulers)), "the executors")
 
     def client(self, scheduler: int = 0) -> Client:
         ip = self.scheduler_ips[scheduler]
         return Client(self._site, self._of_clients, ip, self._client_variables, self.wait_for)
+
+    def own_client(self, scheduler: int = 0) -> aft_cloudburst.Client:
+        client = aft_cloudburst.Client(self.scheduler_ips[scheduler], timeout=PATIENCE_S)
+        return self._site.cleanup.enter_context(client)
+
+    @property
+    def server(self):
+        """The server of the store."""
+        return self._site.server
+
+    def stored_keys(self, prefix: str) -> list[str]:
+        """Anna lists no keys."""
+        command = [BINARY, "scan", "--fresh", "--ipc-dir", self.ipc_dir("node0"), prefix]
+        return subprocess.check_output(command, text=True).splitlines()
 
     def trap(self, name: str) -> Trap:
         return Trap(self._traps, name, self.wait_for)
@@ -89,6 +109,66 @@ class SchedulerCluster:
             self._sidecars[node].kill()
         yield
         self._start_daemons(self._sidecars[node])
+
+    def kill_scheduler(self, number: int = 0) -> None:
+        with self._killing:
+            self._schedulers[number].kill()
+
+    def start_scheduler(self, number: int = 0) -> None:
+        self._start_daemons(self._schedulers[number])
+
+    def restart_scheduler(self, number: int = 0) -> None:
+        """Kill a scheduler with SIGKILL, and start it again."""
+        self.kill_scheduler(number)
+        self.start_scheduler(number)
+
+    @contextlib.contextmanager
+    def stopping_scheduler(self, number: int = 0) -> Iterator[None]:
+        """Send SIGTERM, and after the block, wait for the scheduler to exit with the status 0."""
+        scheduler = self._schedulers[number]
+        # Its exit must not count as a crash.
+        with self._killing:
+            scheduler.machine.processes.remove(scheduler)
+        earlier = scheduler.output().count("daemon.ending")
+        os.kill(scheduler.pid, signal.SIGTERM)
+        until(lambda: scheduler.output().count("daemon.ending") > earlier, PATIENCE_S)
+        yield
+        ended = os.waitid(os.P_PID, scheduler.pid, os.WEXITED | os.WNOWAIT)
+        self.kill_scheduler(number)
+        scheduler.machine.processes.append(scheduler)
+        assert (ended.si_code, ended.si_status) == (os.CLD_EXITED, 0)
+
+    @contextlib.contextmanager
+    def paused_scheduler(self, number: int = 0) -> Iterator[None]:
+        pid = self._schedulers[number].pid
+        os.kill(pid, signal.SIGSTOP)
+        os.waitpid(pid, os.WUNTRACED)
+        try:
+            yield
+        finally:
+            os.kill(pid, signal.SIGCONT)
+
+    def kill_store(self) -> None:
+        """Kill all processes of Redis or PostgreSQL."""
+        pid = self.server.process.pid
+        # A stopped server starts no further child. Each of PostgreSQL's has a process group of its own.
+        os.kill(pid, signal.SIGSTOP)
+        for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(int(child), signal.SIGKILL)
+        self.server.kill()
+
+    def restart_everything(self) -> None:
+        """Kill the store and all other processes, and start them again."""
+        processes = [process for machine in self._site.machines for process in machine.processes]
+        with self._killing:
+            self.kill_store()
+            for process in processes:
+                process.kill()
+        self.server.start()
+        self._start_daemons(*self._schedulers, *self._sidecars.values())
+        for process in processes:
+            process.start()
 
     def wait_for(self, condition, subject: str):
         """Return the condition's first true value. Fail at once if a process has exited by itself."""
@@ -149,7 +229,7 @@ def _ready_lines(daemon: Process) -> int:
 
 @contextlib.contextmanager
 def running(
-    store=sites.redis, transport="call", nodes=2, schedulers=1, placed=None, options=()
+    store=sites.redis, transport="call", nodes=2, schedulers=1, placed=None, options=(), of_sidecars=()
 ) -> Iterator[SchedulerCluster]:
     """Run a cluster on a store of `sites`. The schedulers get `options`."""
     with temporary_place("aft-") as place, contextlib.ExitStack() as cleanup:
@@ -157,5 +237,5 @@ def running(
         cluster = SchedulerCluster(site, nodes, schedulers)
         # pytest shows this if a test has failed.
         cleanup.callback(lambda: sys.stderr.write(cluster.logs()))
-        cluster.start(store_options, transport, placed or {}, options)
+        cluster.start([*store_options, *of_sidecars], transport, placed or {}, options)
         yield cluster
