@@ -17,7 +17,10 @@ nav:
   - Cloudburst:
       - Your first DAG: docs/cloudburst.md
       - Write functions: docs/cloudburst/functions.md
+      - Call DAGs from Python: docs/cloudburst/client.md
+      - Test your DAGs: docs/cloudburst/testing.md
       - Deploy and change a DAG: docs/cloudburst/versions.md
+      - Call a DAG over HTTP: docs/cloudburst/http.md
       - See and cancel calls: docs/cloudburst/calls.md
       - Run on several machines: docs/cloudburst/deploy.md
       - On Redis or PostgreSQL: docs/cloudburst/stores.md

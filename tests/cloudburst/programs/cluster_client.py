@@ -68,15 +68,10 @@ def start_held(place):
 
 
 def hold(place):
-    print(start_held(place).get())
-
-
-def hold_and_repeat(place):
-    """Call again once the file exists, because the first call may be lost with its scheduler."""
-    start_held(place)
-    while not os.path.exists(f"{place}/open"):
-        time.sleep(0.01)
-    print(connection.call_dag("held", {}).get())
+    future = start_held(place)
+    with open(f"{place}/accepted", "w"):
+        pass
+    print(future.get())
 
 
 globals()[sys.argv[1]](*sys.argv[2:])

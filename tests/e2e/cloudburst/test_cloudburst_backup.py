@@ -58,7 +58,7 @@ def back_up(old, backup):
         block for block in blocks_of("docs/cloudburst.md") if block.text.startswith("# sell.py")
     )
     with old.running():
-        assert old.client(tutorial.text + BEFORE).split() == [b"12", b"0", b"360"]
+        assert old.client(tutorial.text + CONNECT + BEFORE).split() == [b"12", b"0", b"360"]
         old.run([BINARY, "backup", "--known-keys-only", *old.store, backup])
 
 

@@ -10,6 +10,8 @@ import shutil
 import signal
 import subprocess
 import sys
+import urllib.error
+import urllib.request
 from pathlib import Path
 
 import pytest
@@ -17,6 +19,7 @@ import pytest
 from cloudburst_cluster import FILES, OLD_PYTHON, PATIENCE_S, ROOT, Installation, checkout, running
 from daemon import BINARY, until
 from local_cluster import LocalCluster, column
+from ports import free_port
 
 # Cloudburst's client listens on all interfaces, and so would the cluster if `--bind` failed.
 pytestmark = pytest.mark.own_network
@@ -187,14 +190,61 @@ def test_a_drain_waits_for_a_call_and_ends_its_children(cluster):
     )
 
 
-def test_the_scheduler_restarts_while_a_function_runs(cluster):
+def test_a_restart_lets_the_scheduler_finish_its_call(cluster):
     cluster.up(1)
-    with cluster.client("hold_and_repeat", str(cluster.place)) as output:
-        until((cluster.place / "arrived").exists, PATIENCE_S)
+    arrived = cluster.place / "arrived"
+    log = cluster.directory / "scheduler/log"
+    restart = [BINARY, "cluster", "restart", "scheduler"]
+    with cluster.client("hold", str(cluster.place)) as output:
+        until(arrived.exists, PATIENCE_S)
+        with subprocess.Popen(restart, env=cluster.environment) as process:
+            until(lambda: "stopping" in log.read_text(), PATIENCE_S)
+            (cluster.place / "open").touch()
+    assert (process.returncode, output.read_text()) == (0, "done\n")
+
+
+def test_a_call_outlives_a_killed_scheduler(cluster):
+    cluster.up(1)
+    with cluster.client("hold", str(cluster.place)) as output:
+        for name in ("accepted", "arrived"):
+            until((cluster.place / name).exists, PATIENCE_S)
+        cluster.state("kill", "scheduler")
+        (cluster.place / "open").touch()
         processes = cluster.state("restart", "scheduler")["cloudburst"]["processes"]
         assert set(column(processes, "state")) == {"up"}
-        (cluster.place / "open").touch()
     assert output.read_text() == "done\n"
+
+
+DOUBLE = """
+import os, aft_cloudburst
+client = aft_cloudburst.Client(os.environ["CLOUDBURST_SCHEDULER"])
+client.deploy("double", {"double": lambda cloudburst, number: 2 * number})
+print(os.environ["CLOUDBURST_HTTP"])
+"""
+
+
+def test_a_cluster_takes_calls_over_http_also_at_an_address_and_with_tokens_of_the_user(cluster):
+    def call(url, **headers):
+        body = json.dumps({"arguments": {"double": [21]}}).encode()
+        headers["Content-Type"] = "application/json"
+        request = urllib.request.Request(f"{url}/v1/dags/double/calls", body, headers)
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(request, timeout=PATIENCE_S) as response:
+            return json.load(response)["result"]
+
+    usual = cluster.up(1)["cloudburst"]["http"]
+    assert cluster.output_of(DOUBLE) == [usual]
+    assert call(usual) == 42
+
+    cluster.state("stop")
+    tokens = cluster.place / "tokens.toml"
+    token = cluster.run(BINARY, "token", "web", "--append", str(tokens)).stdout.strip()
+    address = f"127.0.0.1:{free_port()}"
+    options = "--http", address, "--tokens", os.path.relpath(tokens), "--calls-in-memory"
+    chosen = cluster.state("up", "--", *options)["cloudburst"]["http"]
+    assert (chosen, call(chosen, Authorization=f"Bearer {token}")) == (f"http://{address}", 42)
+    with pytest.raises(urllib.error.HTTPError, match="401"):
+        call(chosen)
 
 
 @on_both
@@ -305,7 +355,9 @@ def test_an_installed_binary_finds_the_adapter_or_names_it(cluster):
     del cluster.environment["PYTHONPATH"]
     up = [install_binary(cluster), "cluster", "up", "1", "--cloudburst", "--python", OLD_PYTHON]
     assert "pip install ./python/aft_cloudburst" in cluster.run(*up).stderr
-    cluster.environment["PYTHONPATH"] = str(install_adapter(cluster).parent)
+    # pip would install cloudpickle with the adapter. The old Python has it in a folder of its own.
+    installed = install_adapter(cluster).parent, Path(OLD_PYTHON).parents[1] / "pinned"
+    cluster.environment["PYTHONPATH"] = os.pathsep.join(map(str, installed))
     assert cluster.run(*up).stderr == ""
     assert cluster.executors("status") == ["up", "up"]
 

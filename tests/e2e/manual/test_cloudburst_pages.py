@@ -44,11 +44,11 @@ def test_the_tutorial_and_the_deployment_work_on_one_store(place: Path, kind: st
     (readme,) = (block for block in blocks_of("README.md") if "--cloudburst" in block.text)
     assert tutorial[0].text.startswith(readme.text)
     (sell,) = (block for block in tutorial if block.text.startswith("# sell.py"))
-    for page in ("README.md", "docs/cloudburst/versions.md"):
-        excerpt = next(block for block in blocks_of(page) if block.language == "python")
-        assert {line.partition("  # ")[0] for line in excerpt.text.splitlines()} <= {
-            line.partition("  # ")[0] for line in sell.text.splitlines()
-        }
+    excerpt = next(block for block in blocks_of("README.md") if block.language == "python")
+    assert set(excerpt.text.splitlines()) <= set(sell.text.splitlines())
+    # That page calls the same method as a function, which also takes Cloudburst's connection.
+    excerpt = next(iter(blocks_of("docs/cloudburst/versions.md")))
+    assert excerpt.text.replace("aft_cloudburst.deploy(connection, ", "client.deploy(") in sell.text
     assert tutorial[-1].text == "aft cluster down\n"
     with contextlib.closing(Terminal(place)) as terminal:
         prepare(terminal, installation)

@@ -199,7 +199,7 @@ async fn a_full_server_takes_what_makes_room_and_nothing_else() {
         let server = start(&[]);
         let store =
             open(RedisOptions { isolation: Some(is_cluster), ..options(&server.url()) }).await;
-        commit(&store, &writing(vec![put(&message), put("key/0")])).await;
+        commit(&store, &writing(vec![put(&message), put("key/0"), put("key/1")])).await;
         server.cli(&["CONFIG", "SET", "maxmemory", "1"]);
         if !is_cluster {
             assert_eq!(picked(&store, &pick_of("t", "g")).await.ids, [id(1, "")]);
