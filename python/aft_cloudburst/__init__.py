@@ -74,7 +74,8 @@ if TYPE_CHECKING or sys.version_info < (3, 7):
     )
     from ._client.requests import Continuation, Reference
 else:
-    _MODULES = "errors", "dags", "requests", "client", "async_client", "deploy"
+    # `requests` has functions with the same names as those in `deploy`.
+    _MODULES = "errors", "dags", "client", "deploy", "requests", "async_client"
 
     def __getattr__(name: str) -> Any:
         for module in _MODULES if name in __all__ else ():
