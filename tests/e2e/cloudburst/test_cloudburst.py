@@ -292,12 +292,13 @@ def test_calls_that_outlast_the_drain_get_no_error(
     cloudburst: Cloudburst, prefix: str, tmp_path: Path
 ) -> None:
     dag = cloudburst.dag("ab")
-    futures = [cloudburst.submit(dag.call({"a": [["count", prefix + "0"]], "b": gate(tmp_path)}))]
+    future = cloudburst.submit(dag.call({"a": [["count", prefix + "0"]], "b": gate(tmp_path)}))
     try:
         until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
         for node in cloudburst.nodes:
             node.daemon.process.terminate()
-        futures.append(cloudburst.submit(dag.call({"a": [["count", prefix + "1"]]})))
+        # A call with a future would wait for a sidecar that stores it.
+        cloudburst.submit_directly(dag.call({"a": [["count", prefix + "1"]]}))
         for node in cloudburst.nodes:
             assert node.daemon.process.wait(PATIENCE_S) == 0
     finally:
@@ -305,8 +306,8 @@ def test_calls_that_outlast_the_drain_get_no_error(
         for node in cloudburst.nodes:
             node.restart()
     cloudburst.wait_until_ready()
-    for number, future in enumerate(futures):
-        assert isinstance(result := cloudburst.result(future), dict), result
+    for number, result in enumerate([cloudburst.result(future), cloudburst.response()]):
+        assert isinstance(result, dict), result
         assert cloudburst.result(f"{prefix}{number}") == 1
 
 

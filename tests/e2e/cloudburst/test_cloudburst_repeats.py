@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -108,9 +109,14 @@ def test_a_duplicate_that_fails_leaves_the_result_of_its_id(prefix):
         assert cloudburst.run(call(30)) == 30
         assert "other arguments" in error_of(cloudburst.run(call(31)))
         assert "causal" in error_of(cloudburst.run(call(30, consistency=1)))
+        # The duplicate is stored, and then cannot run before the outage.
+        for executor in cloudburst.executors():
+            executor.send_signal(signal.SIGSTOP)
+        during_outage = cloudburst.submit(call(30))
         for node in cloudburst.nodes:
             node.daemon.kill()
-        during_outage = cloudburst.submit(call(30))
+        for executor in cloudburst.executors():
+            executor.send_signal(signal.SIGCONT)
         for node in cloudburst.nodes:
             node.restart()
         # An ordinary error would say that the id is unused.
