@@ -10,7 +10,6 @@ strict: true
 nav:
   - Start:
       - Overview: README.md
-      - Why, and when not: docs/why.md
       - How it works: docs/how-it-works.md
       - Guarantees: docs/guarantees.md
       - Install: docs/install.md
@@ -76,7 +75,6 @@ nav:
   - Contribute:
       - Architecture: ARCHITECTURE.md
       - The algorithm: ALGORITHM.md
-      - Design reasons: docs/design.md
       - Adding a store: docs/adding-a-store.md
       - Contributing: CONTRIBUTING.md
 
