@@ -88,6 +88,18 @@ def _keys(plan: Plan, verb: str) -> List[str]:
     return [key for own, keys in steps if own.startswith(verb) for key in keys.split(",")]
 
 
+def _arguments(plan: Plan, stamp: str) -> Dict[str, List[str]]:
+    return {"first": [stamp, " ".join(plan[0])], "second": [stamp, " ".join(plan[1])]}
+
+
+def _checked(plan: Plan, result: Any) -> List[str]:
+    if not isinstance(result, str):
+        raise RuntimeError(f"a call has failed: {result!r}")
+    if not _keys(plan, "increment") and result.split() != _keys(plan, "get"):
+        raise RuntimeError(f"a call that reads {_keys(plan, 'get')} has returned {result!r}")
+    return result.split()
+
+
 class Client:
     """One connection, which checks each result."""
 
@@ -137,18 +149,25 @@ class Client:
             self._check_puts(steps, stamp)
         return {"durations_s": durations, "counts": counts}
 
+    def batch(self, plan: str, calls: int) -> Dict[str, Any]:
+        """Time the submission of each call, while the earlier ones run. Then wait for all of them."""
+        durations, submitted = [], []
+        for _ in range(calls):
+            steps = PLANS[plan]()
+            began = time.perf_counter()
+            submitted.append((steps, self._connection.call_dag(DAG, _arguments(steps, "batch"), False)))
+            durations.append(time.perf_counter() - began)
+        for steps, future in submitted:
+            _checked(steps, future.get())
+        return {"durations_s": durations, "counts": []}
+
     def _call(self, plan: Plan, stamp: str, direct: bool) -> Tuple[float, List[str]]:
-        arguments = {"first": [stamp, " ".join(plan[0])], "second": [stamp, " ".join(plan[1])]}
+        arguments = _arguments(plan, stamp)
         began = time.perf_counter()
         result = self._connection.call_dag(DAG, arguments, direct)
         if not direct:
             result = result.get()
-        duration = time.perf_counter() - began
-        if not isinstance(result, str):
-            raise RuntimeError(f"a call has failed: {result!r}")
-        if not _keys(plan, "increment") and result.split() != _keys(plan, "get"):
-            raise RuntimeError(f"a call that reads {_keys(plan, 'get')} has returned {result!r}")
-        return duration, result.split()
+        return time.perf_counter() - began, _checked(plan, result)
 
     def _check_puts(self, plan: Plan, stamp: str) -> None:
         def is_stored() -> bool:

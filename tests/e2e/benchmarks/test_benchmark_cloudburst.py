@@ -161,6 +161,7 @@ def test_the_calls_of_each_row_pass_their_checks(bench):
         turn = client.turn(row.plan, row.is_direct, calls=3, seconds=0, alone=True)
         assert len(turn["durations_s"]) == 3
         assert turn["counts"] == ([1, 2, 3] if name == "counter" else [])
+    assert len(client.batch("basic", calls=3)["durations_s"]) == 3
 
 
 @pytest.mark.parametrize(

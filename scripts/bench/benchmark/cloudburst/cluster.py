@@ -60,6 +60,8 @@ class Variant:
     is_deployed: bool = False
     #: One of `CLIENT_KINDS`.
     client: str = "cloudburst"
+    #: Whether the scheduler stores the calls with a future.
+    stores_calls: bool = True
 
     def __str__(self) -> str:
         return f"{self.setup} ({self.label})" if self.label else self.setup

@@ -49,6 +49,7 @@ def main(program: str, arguments: list[str]) -> int:
         options.compare,
         options.adapter,
         options.deployed,
+        options.in_memory,
         options.client,
         options.transport,
         options.isolation,
@@ -99,6 +100,8 @@ def _variants(program: str, options: argparse.Namespace) -> Iterator[Variant]:
             continue
         if options.deployed:
             yield dataclasses.replace(plain, label="deployed", is_deployed=True)
+        if options.in_memory:
+            yield dataclasses.replace(plain, label="in memory", stores_calls=False)
         for client in dict.fromkeys(options.client):
             yield dataclasses.replace(plain, label=f"client {client}", client=client)
         for label, paths in dict(options.compare).items():
@@ -158,6 +161,7 @@ def _parser() -> argparse.ArgumentParser:
         help="also measure another aft binary, another adapter's folder, or both; may be repeated",
     )
     add("--deployed", action="store_true", help="also measure the DAG as a deployment from a module")
+    add("--in-memory", action="store_true", help="also measure a scheduler with --calls-in-memory")
     add(
         "--client",
         action="append",

@@ -11,6 +11,7 @@ from benchmark.cloudburst.cluster import CLIENTS, EXACT, Cluster, Variant
 
 DELAY_S = 0.001
 _CALLS_OF_TURN = 10
+_CALLS_OF_BATCH = 100
 _CROWD_TURN_S = 0.5
 
 
@@ -27,6 +28,8 @@ class Row:
     is_direct: bool = True
     #: Whether each node has both functions, so that each sidecar commits.
     is_spread: bool = False
+    #: Whether the client waits for its futures only after it has submitted all calls of a turn.
+    is_batch: bool = False
 
     @property
     def layout(self) -> tuple[bool, float]:
@@ -44,6 +47,7 @@ ROWS = {
     ),
     "counter": Row("calls a second of eight clients on one counter", "counter", 12, CLIENTS),
     "future": Row("latency of a call with a future", "basic", 30, is_direct=False),
+    "submit": Row("time to submit a call of a batch", "basic", 8, is_direct=False, is_batch=True),
     "puts": Row("latency with eight puts", "puts", 25),
     "keys": Row("latency of a read of 100 keys", "keys", 20),
     "repeats": Row("latency of ten reads of one key", "repeats", 20),
@@ -101,7 +105,10 @@ def _take_turn(row: Row, cluster: Cluster, result: Result) -> None:
         "alone": is_alone,
     }
     before = cluster.machines.processor_s()
-    turns = cluster.ask("turn", [order] * row.clients)
+    if row.is_batch:
+        turns = cluster.ask("batch", [{"plan": row.plan, "calls": _CALLS_OF_BATCH}])
+    else:
+        turns = cluster.ask("turn", [order] * row.clients)
     for name, seconds in cluster.machines.processor_s().items():
         result.processor_s[name] += seconds - before[name]
     durations = [duration for turn in turns for duration in turn["durations_s"]]

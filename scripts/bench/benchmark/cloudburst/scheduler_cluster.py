@@ -99,6 +99,8 @@ class SchedulerCluster(Cluster):
 
     def _start_scheduler(self, nodes: list[Machine]) -> None:
         options = [f"--ip={self._head.ip}", f"--cluster-key={self._cluster_key}"]
+        if not self.variant.stores_calls:
+            options.append("--calls-in-memory")
         if not self._is_spread:
             pairs = zip(_FUNCTIONS, nodes, strict=True)
             options += [f"--place={function}={node.ip}" for function, node in pairs]
