@@ -6,12 +6,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use aft_api::v1::{Isolation, TransactRequest};
-use aft_calls::{Arguments, CloudburstError, DagCall, Function, FunctionCall};
+use aft_calls::{Arguments, CloudburstError, Continuation, DagCall, Function, FunctionCall};
 use aft_scheduler::{Reply, Request};
 use bytes::Bytes;
+use prost::Message;
 
 use super::record::{
-    Answer, Asked, Audited, Calls, mark_of, response_address_of, text_of, value_of,
+    Answer, Asked, Audited, Calls, mark_of, record_of, response_address_of, text_of, value_of,
 };
 use super::works::{COUNTERS, FUNCTIONS, OBJECTS, Shape, Work};
 use crate::door::audit::Audit;
@@ -114,9 +115,16 @@ impl Client {
         let object = self.line.chance(30).then(|| self.any_object());
         let news = self.news.borrow().mark.iter().cloned().chain(object).collect();
         let number = self.calls(|calls| calls.works.len());
-        let work = Work::draw(&mut self.line.rng(), number, news);
+        let mut work = Work::draw(&mut self.line.rng(), number, news);
         let has_id = !work.client_id.is_empty();
+        let is_continued = work.shape != Shape::Function && self.line.chance(20);
+        work.next = is_continued.then_some(number + 1);
         self.add_work(work);
+        if is_continued {
+            let next = Work::draw_continuation(&mut self.line.rng(), number + 1);
+            self.add_work(next);
+            self.register_dag(self.any_scheduler(), Shape::Single).await;
+        }
         while has_id && self.line.chance(55) {
             self.line.spawn(self.clone().duplicate(number));
         }
@@ -176,29 +184,38 @@ impl Client {
 
     /// The call that is sent next.
     fn request_for(&self, number: usize) -> Request {
-        let Work { shape, client_id, .. } = self.calls(|calls| calls.works[number].clone());
-        let arguments = Arguments { values: vec![value_of(number)] };
+        let Work { shape, client_id, next, .. } = self.calls(|calls| calls.works[number].clone());
         if shape == Shape::Function {
             let name = FUNCTIONS[0].to_owned();
-            let arguments = Some(arguments);
+            let arguments = Some(Arguments { values: vec![value_of(number)] });
             return Request::CallFunction(FunctionCall { name, arguments, ..Default::default() });
         }
-        let functions = FUNCTIONS[..shape.functions()].iter();
         let address = response_address_of(self.calls(|calls| calls.requests.len()));
+        // A direct response does not say which DAG has failed.
+        let is_direct = next.is_none() && self.line.chance(50);
         Request::CallDag(DagCall {
-            name: shape.name(),
-            arguments: functions.map(|name| ((*name).to_owned(), arguments.clone())).collect(),
-            response_address: if self.line.chance(60) { address } else { String::new() },
+            response_address: if is_direct { address } else { String::new() },
             client_id,
-            ..DagCall::default()
+            continuation: next.map(continuation_with),
+            ..call_of(shape, number)
         })
+    }
+
+    async fn cancel(self, scheduler: usize, future: String) {
+        self.line.pause(if self.line.chance(60) { 0..30 } else { 30..9_000 }).await;
+        let scheduler = if self.line.chance(30) { self.any_scheduler() } else { scheduler };
+        self.ask(scheduler, Request::Cancel(future), None).await;
     }
 
     async fn wait_for_answer(&self, request: usize) {
         let call = self.calls(|calls| calls.requests[request].clone());
         let answer = || self.calls(|calls| calls.answers_to(request).pop());
         if let Some(future) = call.future() {
-            for _ in 0..POLLS_MAX {
+            if !self.calls(|calls| calls.is_calm) && self.line.chance(15) {
+                self.line.spawn(self.clone().cancel(call.scheduler, future.to_owned()));
+            }
+            // A call must also end if nobody looks at its future.
+            for _ in 0..if self.line.chance(85) { POLLS_MAX } else { 0 } {
                 let is_elsewhere = self.line.chance(15);
                 let scheduler = if is_elsewhere { self.any_scheduler() } else { call.scheduler };
                 self.ask(scheduler, Request::Get(future.to_owned()), None).await;
@@ -273,7 +290,19 @@ impl Client {
     }
 }
 
-/// Reads all marks, futures, counters and objects.
+fn call_of(shape: Shape, work: usize) -> DagCall {
+    let arguments = Arguments { values: vec![value_of(work)] };
+    let functions = FUNCTIONS[..shape.functions()].iter();
+    let arguments = functions.map(|name| ((*name).to_owned(), arguments.clone())).collect();
+    DagCall { name: shape.name(), arguments, ..DagCall::default() }
+}
+
+fn continuation_with(work: usize) -> Bytes {
+    let call = call_of(Shape::Single, work).encode_to_vec().into();
+    Continuation { name: Shape::Single.name(), call }.encode_to_vec().into()
+}
+
+/// Reads all marks, futures, records, counters and objects.
 pub(in crate::door) async fn finish(audit: Audit) {
     let began = audit.line.now();
     let hello = TransactRequest { wants_limits: true, ..TransactRequest::default() };
@@ -295,14 +324,16 @@ pub(in crate::door) async fn finish(audit: Audit) {
 fn audited_keys(calls: &Calls) -> Vec<String> {
     let writers = (0..calls.runs.len()).filter(|run| calls.runs[*run].has_written);
     let futures = calls.requests.iter().filter_map(Asked::future);
+    let records = futures.clone().map(record_of);
     let others = futures.chain(COUNTERS).chain(OBJECTS).map(str::to_owned);
-    writers.map(|run| mark_of(&run)).chain(others).collect()
+    writers.map(|run| mark_of(&run)).chain(records).chain(others).collect()
 }
 
 async fn read_all(audit: &Audit, keys: &[String]) -> Option<BTreeMap<String, Bytes>> {
     let mut values = BTreeMap::new();
     for keys in keys.chunks(AUDITED_KEYS_MAX) {
-        let request = TransactRequest { fresh: true, ..with_steps([get(keys.to_vec())]) };
+        let steps = with_steps([get(keys.to_vec())]);
+        let request = TransactRequest { fresh: true, reserved: true, ..steps };
         let read = audit.insist(request).await;
         read.success()?;
         values.extend(

@@ -3,7 +3,7 @@
 use aft_api::v1::transact_request::End;
 use aft_api::v1::{State, TransactResponse};
 use aft_calls::done::Ending;
-use aft_calls::{ToScheduler, ToSidecar, to_scheduler, to_sidecar};
+use aft_calls::{BROKEN_PREMISE, ToScheduler, ToSidecar, to_scheduler, to_sidecar};
 
 use crate::world::World;
 
@@ -35,6 +35,7 @@ impl World<'_> {
                 Some(End::Outcome(_)) => "commit: is settled",
                 _ => return,
             },
+            Some(to_sidecar::Message::Conclude(_)) => "call: ends without a function",
             Some(to_sidecar::Message::Commit(_)) => {
                 calls.open_runs.remove(&message.order);
                 "commit: is ordered"
@@ -48,7 +49,6 @@ impl World<'_> {
             }
             Some(
                 to_sidecar::Message::Release(_)
-                | to_sidecar::Message::Conclude(_)
                 | to_sidecar::Message::Needs(_)
                 | to_sidecar::Message::Mail(_),
             )
@@ -89,6 +89,7 @@ fn kind_of(response: &TransactResponse) -> Option<&'static str> {
         Some("fractured") => Some("attempt: joins branches that disagree"),
         Some("parallel_writes") => Some("attempt: joins branches that overlap"),
         Some("not_held") => Some("commit: comes too late"),
+        Some(BROKEN_PREMISE) => Some("commit: has a broken premise"),
         None if response.replayed => Some("attempt: finds a replay"),
         None if response.state() == State::Aborted => Some("commit: turns out to be aborted"),
         _ => None,

@@ -39,6 +39,10 @@ pub(super) struct Faults {
     pub(super) executor: ProcessFaults,
     /// A scheduler is killed when it has just sent a value, which the next one must show, too.
     pub(super) kill_after_value: f64,
+    /// A scheduler gets SIGTERM.
+    pub(super) stop: f64,
+    /// One of two schedulers is paused until the other one has taken its calls over.
+    pub(super) stall: f64,
     /// A message on a link is lost.
     pub(super) lose: f64,
     /// A message on a link takes up to many seconds, so that later ones overtake it.
@@ -63,6 +67,8 @@ impl Faults {
             delay: share(0.08),
             lose_local: share(0.05),
             kill_after_value: share(0.5).min(share(1.0)),
+            stop: share(0.006),
+            stall: share(0.03),
         };
         if options.fair {
             faults.sidecar = ProcessFaults { cut: faults.sidecar.cut, ..ProcessFaults::default() };

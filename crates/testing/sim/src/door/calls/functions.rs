@@ -40,14 +40,18 @@ pub(super) fn fingerprint_of(task: &Task) -> Bytes {
 }
 
 impl Function {
-    /// The first argument is the number of the work, and the others are the runs of the predecessors. `None` if the task has
-    /// other arguments or other code.
+    /// The first argument is the number of the work, and the others are the runs of the predecessors, or the one that is
+    /// continued. `None` if the task has other arguments or other code.
     pub(super) fn begin(calls: &mut Calls, task: &Task, now: Duration) -> Option<Self> {
         let numbers = task.arguments.iter().map(|argument| number_in(&argument.body));
         let numbers: Vec<usize> = numbers.collect::<Option<_>>()?;
         let (work, inputs) = numbers.split_first()?;
         let function = FUNCTIONS.iter().position(|name| *name == task.function)?;
         let called = calls.works.get(*work)?;
+        let (carried, inputs) = match called.is_continuation {
+            true => inputs.split_first().map(|(carried, rest)| (Some(*carried), rest))?,
+            false => (None, inputs),
+        };
         let given =
             inputs.iter().map(|run| calls.runs.get(*run).map(|input| (input.work, input.function)));
         let expected = called.shape.predecessors_of(function).map(|earlier| Some((*work, earlier)));
@@ -55,8 +59,8 @@ impl Function {
             return None;
         }
         let steps = called.scripts.get(function)?.iter().cloned().collect();
-        let inputs = inputs.to_vec();
-        calls.runs.push(Run { work: *work, function, inputs, began: now, ..Run::default() });
+        let (work, inputs) = (*work, inputs.to_vec());
+        calls.runs.push(Run { work, function, inputs, carried, began: now, ..Run::default() });
         Some(Self {
             task: task.number,
             accesses: 0,
@@ -70,7 +74,10 @@ impl Function {
         while let Some(step) = self.steps.front().cloned() {
             let keys = match &step {
                 Step::Get(key) | Step::Increment(key) | Step::Claim(key) => vec![key.clone()],
-                Step::GetInputs => calls.runs[self.run].inputs.iter().map(mark_of).collect(),
+                Step::GetInputs => {
+                    let Run { inputs, carried, .. } = &calls.runs[self.run];
+                    inputs.iter().chain(carried).map(mark_of).collect()
+                }
                 _ => Vec::new(),
             };
             if !keys.is_empty() {

@@ -2,7 +2,7 @@
 //!
 //! - `clients` send requests to the schedulers. `works` has the DAGs, and what their functions do.
 //! - `schedulers`, `sidecars` and `executors` are the processes, and `links` carry the messages between the first two.
-//! - `faults` says how often each of them is killed, paused or cut off.
+//! - `faults` says how often each of them is killed, paused or cut off. `outages` ends and pauses the schedulers.
 //! - `record` is what clients and functions saw. The judge for it is in `judge/door/calls`.
 
 mod clients;
@@ -11,6 +11,7 @@ mod executors;
 mod faults;
 mod functions;
 mod links;
+mod outages;
 pub(crate) mod record;
 mod schedulers;
 mod sidecars;
@@ -37,6 +38,8 @@ use crate::{Feature, Options};
 
 /// Longer than the time for which nodes remember a wrong clock, plus two of a scheduler's longest waits for a lost order.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(240);
+/// Longer than a lone scheduler needs to find a journal, and to see that it stands still.
+const TAKES_OVER_WITHIN: Duration = Duration::from_secs(20);
 /// Longer than the slowest function, plus the time for which an agent holds its attempt.
 const RELEASES_WITHIN: Duration = Duration::from_secs(40);
 
@@ -52,7 +55,10 @@ pub(crate) enum CallEvent {
 pub(super) struct Processes {
     rng: Rng,
     faults: Faults,
+    stores_calls: bool,
     schedulers: Vec<SchedulerProcess>,
+    /// A scheduler has ended, so its calls may be only in the store.
+    has_orphans: bool,
     /// One for each site. Its agent works only while the node lives.
     sidecars: Vec<Sidecar>,
     executors: Vec<Executor>,
@@ -72,7 +78,9 @@ impl Processes {
         let executors = (0..sites * executors_per_site).map(|number| number % sites);
         Self {
             faults: Faults::draw(&mut rng, Severity::of(seed, options), options),
+            stores_calls: rng.u32(..6) > 0,
             schedulers: (0..schedulers).map(|_| SchedulerProcess::default()).collect(),
+            has_orphans: false,
             sidecars: (0..sites).map(|_| Sidecar::default()).collect(),
             executors: executors.map(|site| Executor::draw(&mut rng, site)).collect(),
             links: Links::default(),
@@ -104,6 +112,7 @@ impl World<'_> {
         let has_no_faults = Severity::of(self.seed, &self.options) == Severity::Calm;
         self.record_calls(|calls| {
             calls.schedulers = count;
+            calls.are_stored = self.doors.calls.stores_calls;
             calls.is_calm = has_no_faults;
         });
         (0..count).for_each(|number| self.start_scheduler(number));
@@ -134,10 +143,12 @@ impl World<'_> {
         }
         self.doors.calls.faults = Faults::default();
         self.advance(self.doors.calls.links.last_arrival.saturating_sub(self.elapsed));
-        // A scheduler waits without a limit for a store that takes no commits.
-        self.advance_at_most(ANSWERS_WITHIN, |world| {
-            world.busy_scheduler().is_none() || !world.takes_commits()
-        });
+        self.advance(self.last_pause_end().saturating_sub(self.elapsed));
+        self.wait_for_schedulers();
+        if self.doors.calls.has_orphans {
+            self.advance(TAKES_OVER_WITHIN);
+            self.wait_for_schedulers();
+        }
         let expects_answers = self.takes_commits();
         let has_room = self.sites.iter().all(|site| !site.is_tight);
         self.record_calls(|calls| {
@@ -154,6 +165,13 @@ impl World<'_> {
             self.broken("nothing is kept", format!("the agent of node {}", site + 1));
         }
         self.doors.calls.sidecars.clear();
+    }
+
+    /// A scheduler waits without a limit for a store that takes no commits.
+    fn wait_for_schedulers(&mut self) {
+        self.advance_at_most(ANSWERS_WITHIN, |world| {
+            world.busy_scheduler().is_none() || !world.takes_commits()
+        });
     }
 
     fn advance_at_most(&mut self, limit: Duration, is_done: impl Fn(&Self) -> bool) {

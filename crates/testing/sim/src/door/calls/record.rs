@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use aft_calls::{DirectResponse, Value};
+use aft_calls::{CallResult, DirectResponse, Value};
 use aft_scheduler::{Reply, Request, error_text_of};
 use bytes::Bytes;
 use prost::Message;
@@ -20,6 +20,8 @@ const ADDRESSES: &str = "tcp://client-";
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Calls {
     pub(crate) schedulers: usize,
+    /// The schedulers store each call that has a future.
+    pub(crate) are_stored: bool,
     /// The run has no faults, and no node has low limits in the end. Without faults, no node restarts.
     pub(crate) is_calm: bool,
     /// The store has taken commits after the faults, so each call could end.
@@ -45,7 +47,7 @@ pub(crate) struct Asked {
     /// Only a call has one.
     pub(crate) work: Option<usize>,
     pub(crate) sent: Duration,
-    /// The process that has taken the request has not been killed.
+    /// The process that has taken the request has not been killed, so it owes an answer.
     pub(crate) has_living_scheduler: bool,
     pub(crate) replies: Vec<Timed<Reply>>,
     pub(crate) responses: Vec<Timed<DirectResponse>>,
@@ -59,6 +61,8 @@ pub(crate) struct Run {
     pub(crate) function: usize,
     /// The runs whose results were its arguments.
     pub(crate) inputs: Vec<usize>,
+    /// In a continuation, the run whose result the DAG before it has passed on.
+    pub(crate) carried: Option<usize>,
     pub(crate) began: Duration,
     pub(crate) reads: Vec<(String, Option<Bytes>)>,
     pub(crate) has_written: bool,
@@ -84,6 +88,8 @@ pub(crate) enum Answer {
     InDoubt,
     /// The `client_id` has taken effect, and its result is gone.
     ResultLost,
+    /// The call's own DAG has committed, and its continuation has failed in this way.
+    OfContinuation(Box<Self>),
     Garbled,
 }
 
@@ -98,7 +104,13 @@ impl Answer {
     }
 
     fn in_future(stored: &Bytes) -> Self {
-        Value::decode(stored.clone()).map_or(Self::Garbled, |value| Self::of(&value.body))
+        match CallResult::decode(stored.clone()) {
+            Ok(CallResult { body, fault: Some(fault), .. }) if fault.is_continuation => {
+                Self::OfContinuation(Box::new(Self::of(&body)))
+            }
+            Ok(result) => Self::of(&result.body),
+            Err(_) => Self::Garbled,
+        }
     }
 }
 
@@ -135,6 +147,16 @@ impl Asked {
 }
 
 impl Calls {
+    /// Notes that a scheduler has ended. If it `has_stopped` in order, it still owes an answer to each direct call that it has begun.
+    pub(super) fn note_end_of(&mut self, scheduler: usize, has_stopped: bool) {
+        for request in self.requests.iter_mut().filter(|request| request.scheduler == scheduler) {
+            // A run cannot tell which duplicate it belongs to.
+            let work = request.work.filter(|work| self.works[*work].client_id.is_empty());
+            let has_begun = self.runs.iter().any(|run| Some(run.work) == work);
+            request.has_living_scheduler &= has_stopped && has_begun && request.is_direct();
+        }
+    }
+
     /// Each sight of the answer to a call, the earliest first. A future may be read many times.
     pub(crate) fn answers_to(&self, request: usize) -> Vec<Timed<Answer>> {
         let call = &self.requests[request];
@@ -161,6 +183,21 @@ impl Calls {
         inputs.flat_map(|input| self.lineage(*input)).chain([run]).collect()
     }
 
+    /// The lineage of a run. The last sink also follows the other sinks of its attempt, although it does not get their results.
+    pub(crate) fn runs_before(&self, run: usize) -> BTreeSet<usize> {
+        let mut runs = self.lineage(run);
+        let own = &self.runs[run];
+        if own.function + 1 == self.works[own.work].shape.functions() {
+            let continues = |other: &usize| {
+                let inputs = &self.runs[*other].inputs;
+                !inputs.is_empty() && inputs.iter().all(|input| runs.contains(input))
+            };
+            let sinks: Vec<_> = (0..run).filter(continues).collect();
+            runs.extend(sinks);
+        }
+        runs
+    }
+
     /// The runs in a lineage that have a mark.
     pub(crate) fn writers_behind(&self, run: usize) -> impl Iterator<Item = usize> {
         let has_written = |run: &usize| self.runs.get(*run).is_some_and(|run| run.has_written);
@@ -171,6 +208,11 @@ impl Calls {
 /// The key that only this run writes. It shows whether the run has taken effect.
 pub(crate) fn mark_of(run: &usize) -> String {
     format!("{MARKS}{run}")
+}
+
+/// The key under which the store has the call of a future, as docs/formats.md has it.
+pub(crate) fn record_of(future: &str) -> String {
+    format!("_aft.cloudburst/call/{future}")
 }
 
 pub(crate) fn run_marked_by(key: &str) -> Option<usize> {

@@ -8,7 +8,7 @@ use aft_scheduler::{Config, Link, Output, Reply, RequestId, Scheduler};
 
 use super::CallEvent;
 use super::coverage::Cause;
-use super::links::{Endpoint, weight_of_order};
+use super::links::weight_of_order;
 use super::record::{DEADLINE, Timed, request_at};
 use crate::door::line::Ticket;
 use crate::world::{EPOCH_NS, World};
@@ -27,10 +27,13 @@ pub(crate) enum Input {
 
 #[derive(Default)]
 pub(super) struct SchedulerProcess {
-    scheduler: Option<Scheduler>,
-    paused_until: Duration,
+    pub(super) scheduler: Option<Scheduler>,
+    pub(super) paused_until: Duration,
+    pub(super) is_stopping: bool,
+    /// How often it has come back at another address, where it does not know its own journals.
+    pub(super) moves: u32,
     timer: u64,
-    timer_at: Option<Duration>,
+    pub(super) timer_at: Option<Duration>,
 }
 
 pub(super) fn address_of(scheduler: usize) -> SocketAddr {
@@ -43,6 +46,8 @@ impl World<'_> {
         let config = Config {
             deadline: DEADLINE,
             epoch: Duration::from_nanos(EPOCH_NS),
+            stores_calls: calls.stores_calls,
+            address: format!("{number}.{}", calls.schedulers[number].moves),
             ..Config::default()
         };
         let scheduler = Scheduler::new(config, self.elapsed, calls.rng.u64(..));
@@ -116,8 +121,13 @@ impl World<'_> {
                 self.schedule_call_event(deadline.saturating_sub(self.elapsed), event);
                 continue;
             }
-            let is_running = self.elapsed >= process.paused_until;
-            let Some(output) = is_running.then(|| scheduler.next_output()).flatten() else {
+            if self.elapsed < process.paused_until {
+                return;
+            }
+            let Some(output) = scheduler.next_output() else {
+                if scheduler.has_shut_down() {
+                    self.end_scheduler(number);
+                }
                 return;
             };
             let weight = match &output {
@@ -165,39 +175,11 @@ impl World<'_> {
         }
     }
 
-    fn disturb_scheduler(&mut self, number: usize, weight: f64) {
-        let calls = &mut self.doors.calls;
-        let faults = calls.faults.scheduler;
-        if calls.chance(faults.kill * weight) {
-            self.kill_scheduler(number);
-        } else if calls.chance(faults.pause * weight) {
-            self.report.counts.note("scheduler: is paused");
-            calls.schedulers[number].paused_until = self.elapsed + calls.outage();
-        } else if calls.chance(faults.cut * weight) {
-            self.report.counts.note("scheduler: is cut off");
-            self.cut_off(Endpoint::Scheduler(number));
-        }
-    }
-
-    fn kill_scheduler(&mut self, number: usize) {
-        self.note(number, 0, &"the scheduler is killed");
-        self.report.counts.note("scheduler: is killed");
-        let process = &mut self.doors.calls.schedulers[number];
-        process.scheduler = None;
-        process.timer_at = None;
-        self.record_calls(|calls| {
-            let own = calls.requests.iter_mut().filter(|request| request.scheduler == number);
-            own.for_each(|request| request.has_living_scheduler = false);
-        });
-        // Mostly so soon that some nodes have not heard of its last commits.
-        let delay = self.doors.calls.outage() / 8;
-        self.schedule_call_event(delay, CallEvent::Scheduler(number, Input::Start));
-    }
-
     /// A scheduler that keeps something of a request, or that has not restarted yet.
     pub(super) fn busy_scheduler(&self) -> Option<usize> {
         self.doors.calls.schedulers.iter().position(|process| {
             self.elapsed <= process.paused_until + Duration::from_secs(1)
+                || process.is_stopping
                 || !process.scheduler.as_ref().is_some_and(Scheduler::is_idle)
         })
     }

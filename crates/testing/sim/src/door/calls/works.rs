@@ -75,7 +75,7 @@ impl Shape {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Step {
     Get(String),
-    /// Reads the marks of the runs whose results are the function's arguments.
+    /// Reads the marks of the runs whose results are the function's arguments, also if it is in a continuation.
     GetInputs,
     Put(String),
     Increment(String),
@@ -100,12 +100,24 @@ pub(crate) struct Work {
     pub(crate) client_id: String,
     /// The work is slow, and others keep writing its key.
     pub(crate) is_outpaced: bool,
+    /// The work of its continuation.
+    pub(crate) next: Option<usize>,
+    pub(crate) is_continuation: bool,
 }
 
 impl Work {
     fn new(shape: Shape) -> Self {
         let scripts = vec![Vec::new(); shape.functions()];
-        Self { shape, scripts, client_id: String::new(), is_outpaced: false }
+        let client_id = String::new();
+        Self { shape, scripts, client_id, is_outpaced: false, next: None, is_continuation: false }
+    }
+
+    /// Draws the work with this number, which is to continue another one.
+    pub(super) fn draw_continuation(rng: &mut Rng, number: usize) -> Self {
+        let mut work = Self { is_continuation: true, ..Self::new(Shape::Single) };
+        work.add_accesses(rng, number);
+        work.add_trouble(rng);
+        work
     }
 
     /// Increments the hot counter, and sleeps for this time before it returns.

@@ -22,8 +22,14 @@ impl Judge<'_> {
     }
 
     /// Whether the store may have forgotten the outcome of a `client_id` while its calls were at work.
-    fn may_forget(&self, operation: &Operation<'_>) -> bool {
+    pub(super) fn may_forget(&self, operation: &Operation<'_>) -> bool {
         let around = self.circumstances;
+        // The record of a call keeps it from running again, however long ago it has ended.
+        if let [call] = &operation.calls[..]
+            && self.has_record(call)
+        {
+            return false;
+        }
         let runs = self.record.calls.runs.iter().filter(|run| operation.has_work(run.work));
         let last_run = runs.map(|run| run.began).max().unwrap_or_default();
         operation.has_id
@@ -71,7 +77,7 @@ impl Judge<'_> {
     }
 
     /// Whether these are the marks of one attempt, which includes a run.
-    fn is_whole(&self, marked: &BTreeSet<usize>, run: usize) -> bool {
+    pub(super) fn is_whole(&self, marked: &BTreeSet<usize>, run: usize) -> bool {
         let all = &self.record.calls;
         let Some(work) = all.runs.get(run).map(|run| run.work) else { return false };
         let functions = 0..all.works[work].shape.functions();

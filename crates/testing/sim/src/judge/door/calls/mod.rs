@@ -1,9 +1,11 @@
 //! Judges Cloudburst's calls by what clients and functions saw, and by what the store holds in the end.
 //!
-//! This file has the answers and the progress. `effects` has what a call leaves behind, and `reads` what it may see.
+//! This file has the answers and the progress. `effects` has what a call leaves behind, `reads` what it may see, and `stored`
+//! what a call with a future promises whichever scheduler dies.
 
 mod effects;
 mod reads;
+mod stored;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,10 +21,13 @@ const ENDS: &str = "each call ends";
 const SUCCEEDS: &str = "without faults, a call succeeds";
 const KEEPS_MOVING: &str = "a slow call on a hot key needs few attempts";
 
+/// The text of the error.
+const CANCELLED: &str = "the call was cancelled";
+
 /// The first attempt has a conflict. A further one can lose to an older call, or to one that had begun before the line was there.
 const SLOW_ATTEMPTS_MAX: usize = 4;
 
-/// One call of a work.
+/// One call of a work. A request with a continuation is two of them.
 struct Call<'a> {
     /// The number of its request.
     number: usize,
@@ -70,12 +75,31 @@ fn operations(all: &Calls) -> Vec<Operation<'_>> {
         let Some(work) = asked.work.filter(|_| !asked.is_refused()) else { continue };
         let id = &all.works[work].client_id;
         let has_id = !id.is_empty();
-        let answer = all.answers_to(number).into_iter().next();
-        let operation = operations.entry((id, if has_id { 0 } else { work }));
-        let operation = operation.or_insert(Operation { calls: Vec::new(), has_id });
-        operation.calls.push(Call { number, asked, work, answer });
+        let seen = all.answers_to(number).into_iter().next();
+        for (stage, work) in [work].into_iter().chain(all.works[work].next).enumerate() {
+            let answer = seen
+                .clone()
+                .map(|Timed { at, value }| Timed { at, value: answer_of_stage(all, work, value) });
+            let operation = operations.entry((id, if has_id { stage } else { work }));
+            let operation = operation.or_insert(Operation { calls: Vec::new(), has_id });
+            operation.calls.push(Call { number, asked, work, answer });
+        }
     }
     operations.into_values().collect()
+}
+
+/// What the one answer to a request says about one of its works.
+fn answer_of_stage(all: &Calls, work: usize, answer: Answer) -> Answer {
+    let is_continued = all.works[work].next.is_some();
+    match answer {
+        Answer::Result(run) if is_continued => {
+            all.runs.get(run).and_then(|run| run.carried).map_or(Answer::Garbled, Answer::Result)
+        }
+        Answer::OfContinuation(_) if is_continued => Answer::ResultLost,
+        Answer::OfContinuation(failure) if all.works[work].is_continuation => *failure,
+        Answer::OfContinuation(_) => Answer::Garbled,
+        answer => answer,
+    }
 }
 
 impl Judge<'_> {
@@ -90,6 +114,7 @@ impl Judge<'_> {
             }
             self.effect_of_operation(operation);
         }
+        self.stored_calls(&operations);
         self.counters_of_calls();
         self.reads_of_calls(&operations);
         if all.audit.is_none() && !self.circumstances.is_unreadable {
@@ -115,7 +140,7 @@ impl Judge<'_> {
         }
     }
 
-    /// A request may be lost with its scheduler.
+    /// A request may be lost with its scheduler, unless that has stored it.
     fn must_end(&self, asked: &Asked) -> bool {
         asked.has_living_scheduler && self.record.calls.expects_answers
     }
@@ -124,7 +149,7 @@ impl Judge<'_> {
         let all = &self.record.calls;
         let number = call.number;
         let answers = all.answers_to(number);
-        if answers.iter().any(|answer| answer.value == Answer::Garbled) {
+        if answers.iter().chain(&call.answer).any(|answer| answer.value == Answer::Garbled) {
             self.broken(ONE_ANSWER, format!("call {number} got neither a result nor an error"));
         }
         if self.may_lose(operation) {
@@ -146,7 +171,11 @@ impl Judge<'_> {
             return;
         }
         let has_one_work = operation.calls.iter().all(|other| other.work == call.work);
-        if call.result().is_none() && has_one_work && !work.may_fail() {
+        let own = call.asked.work.into_iter();
+        let mut stages = own.flat_map(|first| [first].into_iter().chain(all.works[first].next));
+        let may_fail = stages.any(|work| all.works[work].may_fail());
+        // The first stage of a request has a result only if its continuation has one.
+        if call.result().is_none() && has_one_work && !may_fail && !work.is_continuation {
             self.broken(SUCCEEDS, format!("call {} got {:?}", call.number, call.answer));
         }
         let attempts = all.runs.iter().filter(|run| run.work == call.work).count();
@@ -176,12 +205,17 @@ fn count_call(all: &Calls, call: &Call<'_>, counts: &mut Counts) {
     let work = &all.works[call.work];
     counts.note(match call.answer.as_ref().map(|answer| &answer.value) {
         Some(Answer::Result(_)) if call.asked.is_direct() => "call: gets a direct result",
+        Some(Answer::Result(_)) if work.is_continuation => {
+            "call: gets the result of a continuation"
+        }
         Some(Answer::Result(_)) => "call: gets a result in its future",
+        Some(Answer::Error(text)) if text == CANCELLED => "call: is cancelled",
         Some(Answer::Error(text)) if text.contains("other arguments") => "call: reuses an id",
         Some(Answer::Error(text)) if text.starts_with("gave up") => "call: gives up",
         Some(Answer::Error(_)) => "call: gets an error",
+        Some(Answer::ResultLost) if work.next.is_some() => "call: has a continuation that fails",
         Some(Answer::InDoubt | Answer::ResultLost) => "call: ends in doubt",
-        Some(Answer::Garbled) | None => "call: gets no answer",
+        Some(Answer::OfContinuation(_) | Answer::Garbled) | None => "call: gets no answer",
     });
     let updates_all =
         |key: &&str| (0..work.scripts.len()).all(|function| work.increments_in(function, key));

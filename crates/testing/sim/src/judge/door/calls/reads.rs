@@ -57,10 +57,14 @@ impl<'a> Judge<'a> {
     fn twins_of_run(&mut self, run: usize) {
         let all = &self.record.calls;
         let lineage = all.lineage(run);
-        let reads = lineage.iter().flat_map(|run| &all.runs[*run].reads);
-        let mut twins: Vec<_> = reads.filter(|(key, _)| TWINS.contains(&key.as_str())).collect();
+        let twins_of = |runs: &BTreeSet<usize>| -> Vec<_> {
+            let reads = runs.iter().flat_map(|run| &all.runs[*run].reads);
+            reads.filter(|(key, _)| TWINS.contains(&key.as_str())).collect()
+        };
+        let mut twins = twins_of(&lineage);
         // A second read of a missing key may find a value, so that a function can poll for it.
-        let found: Vec<_> = twins.iter().filter(|(_, value)| value.is_some()).copied().collect();
+        let mut found = twins_of(&all.runs_before(run));
+        found.retain(|(_, value)| value.is_some());
         twins.retain(|(key, value)| value.is_some() || found.iter().all(|(other, _)| other != key));
         let writers = twins.iter().map(|(_, value)| numbers_in(value.as_deref()).pop());
         let works: BTreeSet<_> = writers.map(|run| Some(all.runs.get(run?)?.work)).collect();
