@@ -123,12 +123,33 @@ def test_a_restored_store_runs_the_calls_that_were_waiting(tmp_path):
         ended.check_done_once(client)
         with occupied(client, tmp_path) as holders:
             backlog = [Order(tmp_path, has_id=number % 2 == 1).submit(client) for number in range(10)]
-            with cluster.stopping_scheduler():
-                pass
-        command = [BINARY, "export", "--known-keys-only", *cluster.store_options]
-        export = subprocess.check_output(command)
+            # The scheduler shows meanwhile that it is alive, which must not count as a change.
+            command = [BINARY, "export", "--known-keys-only", *cluster.store_options]
+            export = subprocess.check_output(command)
     with running(functools.partial(restored_from, export), nodes=1) as cluster:
         client = cluster.own_client()
         for order in [*holders, *backlog, ended]:
             order.check_done_once(client)
         assert len(ended.runs()) == 1
+
+
+@pytest.mark.parametrize("store", [sites.anna_server, sites.anna_without_levels])
+def test_a_waiting_call_shares_keys_of_anna_and_leaves_three(store, tmp_path):
+    calls, hold = 1000, tmp_path / "hold"
+    hold.touch()
+    with running(store, nodes=1) as cluster:
+        client = cluster.own_client()
+        orders.deploy(client, orders.functions.count)
+
+        def keys():
+            return cluster.server.status()["keys"]
+
+        before = keys()
+        futures = [client.call_dag(WORK, {WORK: ["counter", str(hold)]}) for _ in range(calls)]
+        cluster.restart_scheduler()
+        wait_slowly(lambda: unfinished(client) == calls)
+        assert (keys() - before) / calls < 0.1
+        hold.unlink()
+        for future in futures:
+            future.get()
+        assert (keys() - before) / calls < 3.2

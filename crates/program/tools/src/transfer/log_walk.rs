@@ -24,6 +24,9 @@ const COMMITS_AT_ONCE_MAX: usize = 32;
 const STEP_BYTES: u64 = 8 << 20;
 /// Number of values in one call to the store.
 const VALUES_AT_ONCE: usize = 64;
+/// A scheduler rewrites the state of a journal to show that it is alive. Each of these states leads to all stored calls, so the
+/// copy may have an older one.
+const HEARTBEATS: [&str; 2] = ["_aft.cloudburst/journal/", "_aft.cloudburst/takeover/"];
 
 /// See the [module's page](self).
 pub(super) struct LogWalk {
@@ -99,7 +102,8 @@ impl LogWalk {
         for written in &commit.keys {
             if self.latest.get(&written.key).is_none_or(|known| *known < commit.version) {
                 self.latest.insert(written.key.clone(), commit.version.clone());
-                has_news = true;
+                has_news |=
+                    !HEARTBEATS.iter().any(|folder| written.key.as_str().starts_with(folder));
             }
         }
         self.commits.insert(commit.version.clone(), commit);
