@@ -33,6 +33,12 @@ def call_dag(first: Continuation, is_direct: bool, client_id: Optional[str]) -> 
     command = Command()
     call = command.invoke if is_direct else command.call_dag
     _fill_call(call, first)
+    stage: Optional[Continuation] = first
+    while is_direct and stage is not None:
+        # The scheduler would ignore the key, as Cloudburst's does.
+        if stage.output_key is not None:
+            raise ValueError("a call with a direct response cannot have an output_key")
+        stage = stage.continuation
     if client_id is not None:
         # An empty id would silently protect nothing.
         call.client_id = checked_text("client_id", client_id)

@@ -43,7 +43,7 @@ def address(text: str) -> str:
     host, _, port = text.rpartition(":")
     try:
         parsed = ipaddress.ip_address(host.strip("[]"))
-        if 0 < int(port) < 1 << 16:
+        if 0 <= int(port) < 1 << 16:
             return f"[{parsed}]:{int(port)}" if parsed.version == 6 else f"{parsed}:{int(port)}"
     except ValueError:
         pass

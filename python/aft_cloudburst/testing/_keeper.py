@@ -156,6 +156,8 @@ def _keep(keeper: _Keeper, plan: Dict[str, Any], cleanup: contextlib.ExitStack) 
     cleanup.callback(shutil.rmtree, directory, ignore_errors=True)
     cleanup.callback(_kill_descendants)
     os.chdir(directory)
+    # An executor unpacks the source of a release there, and is killed before it can remove that.
+    os.environ["TMPDIR"] = directory
     for name, document in plan["files"].items():
         with open(name, "w") as file:
             json.dump(document, file)

@@ -57,6 +57,8 @@ class Model:
 def _take_step(library, read, verb, words):
     if verb == "put":
         library.put(*words)
+    elif verb == "put zeros":
+        library.put(words[0], bytes(words[1]))
     elif verb == "delete":
         library.delete(words[0])
     elif verb == "put back":

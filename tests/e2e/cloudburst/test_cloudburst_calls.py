@@ -257,7 +257,7 @@ def test_a_future_times_out_while_the_store_is_silent():
         store = cloudburst.other_store.server if cloudburst.other_store else cloudburst.server
         ended = cloudburst.python(program, cloudburst.dag("a").name, str(store.process.pid))
         store.process.send_signal(signal.SIGCONT)
-    assert "TimeoutError: the future" in ended.stderr
+    assert "Timeout: the future" in ended.stderr
 
 
 def test_a_large_backlog_is_summed_up_while_calls_are_placed(tmp_path, closed_gate):

@@ -36,7 +36,7 @@ with aft_cloudburst.Client(sys.argv[1]) as client:
 
 @pytest.fixture(scope="module")
 def cloudburst():
-    with running(Installation(), "--deadline", str(PATIENCE_S)) as started:
+    with running(Installation(), "--deadline", str(PATIENCE_S), of_sidecars=["--anna-isolation"]) as started:
         yield started
 
 
@@ -117,11 +117,17 @@ def test_a_failed_call_has_its_function_its_class_and_its_traceback(run, client,
 
 def test_a_client_id_takes_effect_once_and_only_with_its_arguments(run, client, prefix):
     for _ in range(2):
-        run([["count", prefix]], client_id=prefix, output_key=prefix + "out")
+        run([["count", prefix]], client_id=prefix)
     assert client.get_object(prefix) == 1
-    assert client.get_object(prefix + "out")["name"] is None
     with pytest.raises(aft_cloudburst.IdReused):
         run([], client_id=prefix)
+
+
+def test_only_a_call_with_a_future_has_an_output_key(client, dag, prefix):
+    client.call_dag(dag.name, last(dag, [["return", 5]]), output_key=prefix).get()
+    assert client.get_object(prefix) == 5
+    with pytest.raises(ValueError, match="output_key"):
+        client.call_dag(dag.name, {}, True, continuation=Continuation(dag.name, output_key=prefix))
 
 
 def test_a_continuation_gets_the_result_and_says_that_it_has_failed(run, cloudburst, client, prefix):

@@ -104,7 +104,7 @@ class Project:
 
     def traces(self):
         """The files of clusters, and the processes that work among them."""
-        found = list(self.temporary.iterdir())
+        found = [path for path in self.temporary.iterdir() if not path.name.startswith("pytest-of-")]
         for link in Path("/proc").glob("[0-9]*/cwd"):
             with contextlib.suppress(OSError):
                 found += [link] if link.readlink().is_relative_to(self.temporary) else []
@@ -149,7 +149,7 @@ def test_a_failed_test_shows_what_its_function_has_printed(project):
         (None, "cannot run {binary}: No such file or directory"),
         (
             'if [ "$1" = scheduler ]; then set -- "$@" --no-such-option; fi',
-            "the scheduler has exited with the status 64: error: unexpected argument '--no-such-option'",
+            "the scheduler has exited with the status 2: error: unexpected argument '--no-such-option'",
         ),
         (
             "echo '{' >executor-1.json",

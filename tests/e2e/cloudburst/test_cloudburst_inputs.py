@@ -37,7 +37,7 @@ def test_a_wide_dag_commits_at_each_size_of_its_puts(cloudburst, prefix, size, w
     dag = cloudburst.dag(" ".join(f"a{branch} {branch}z" for branch in branches))
     # The branches together put as much as four sources.
     own_size = size // 5 if writer == "each branch" else 1
-    steps = {branch: [["put", prefix + branch, bytes(own_size)]] for branch in branches}
+    steps = {branch: [["put zeros", prefix + branch, own_size]] for branch in branches}
     steps["a"] = [["put", prefix, bytes(size if writer == "the source" else 1)]]
     steps["z"] = [["get many", [prefix]], ["return", "joined"]]
     assert cloudburst.run(dag.call(steps)) == "joined"

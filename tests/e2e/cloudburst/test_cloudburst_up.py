@@ -198,7 +198,7 @@ def test_a_restart_lets_the_scheduler_finish_its_call(cluster):
     with cluster.client("hold", str(cluster.place)) as output:
         until(arrived.exists, PATIENCE_S)
         with subprocess.Popen(restart, env=cluster.environment) as process:
-            until(lambda: "stopping" in log.read_text(), PATIENCE_S)
+            until(lambda: "daemon.ending" in log.read_text(), PATIENCE_S)
             (cluster.place / "open").touch()
     assert (process.returncode, output.read_text()) == (0, "done\n")
 

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable, Iterator
 
 import pytest
-from aft_cloudburst._client.messages import COMMANDS_PORT
+from aft_cloudburst._client.messages import COMMANDS_PORT, REGISTRATIONS_PORT
 
 from daemon import run
 from manifests import compose_services, documented_ports
@@ -25,7 +25,7 @@ TEXTS = [
 #: The programs beside the daemon that have options or variables.
 PROGRAMS = (".ci/*", "scripts/**/*", "cluster/scripts/*", "python/aft*/**/*.py", "python/tools/*")
 #: Options of cargo and curl that the pages name without their program.
-FOREIGN_OPTIONS = {"--features", "--path-as-is"}
+FOREIGN_OPTIONS = {"--features", "--path-as-is", "--preload"}
 #: Ports that the pages choose for their examples, and the ports of other programs.
 OTHER_PORTS = {4318, 5013, 6050, 6400, 7004, 7150, 8100, 26379, 32768, 60999}
 #: The sources whose errors, help texts and comments send their readers to a page.
@@ -162,7 +162,7 @@ def test_each_port_is_a_port_of_the_code() -> None:
     for role in ("sidecar", "manager", "lb"):
         known |= documented_ports(role) | documented_ports(role, plain=True)
     known |= ports_in(help_of("sidecar") + help_of("anna-server") + sources("python/aft/dag/worker.py"))
-    known |= ports_in(help_of("scheduler")) | OTHER_PORTS | {COMMANDS_PORT}
+    known |= ports_in(help_of("scheduler")) | OTHER_PORTS | {COMMANDS_PORT, REGISTRATIONS_PORT}
     named = {(page, port) for page in TEXTS for port in ports_in((ROOT / page).read_text())}
     assert sorted((page, port) for page, port in named if port not in known) == []
 
