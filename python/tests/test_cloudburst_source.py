@@ -272,11 +272,12 @@ def test_what_is_no_dag_is_refused_before_anything_is_sent(functions, options, k
 
 
 def test_other_bad_arguments_are_refused_before_anything_is_sent():
+    client = aft_cloudburst.Client(timeout=0.1)
     with pytest.raises(TypeError, match="Dag"):
-        aft_cloudburst.deploy_application(None, "app", {"dag": {"a": len}})
+        aft_cloudburst.deploy_application(client, "app", {"dag": {"a": len}})
     with pytest.raises(ValueError, match="at least one DAG"):
-        aft_cloudburst.deploy_application(None, "app", {})
+        aft_cloudburst.deploy_application(client, "app", {})
     with pytest.raises(ValueError, match="count from 1"):
-        aft_cloudburst.rollback(None, "app", 0)
+        aft_cloudburst.rollback(client, "app", 0)
     with pytest.raises(TypeError, match="number"):
-        aft_cloudburst.rollback(None, "app", "1")
+        aft_cloudburst.rollback(client, "app", "1")
