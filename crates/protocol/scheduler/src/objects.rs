@@ -21,6 +21,10 @@ impl Scheduler {
         if let Some(number) = self.calls.with_future(&key) {
             return self.wait_for_call(number, request, Form::Entry, WAIT_MAX);
         }
+        self.read_object(request, key);
+    }
+
+    pub(crate) fn read_object(&mut self, request: RequestId, key: String) {
         // Only a call writes a future, so the session is enough.
         let session = self.session.tokens(self.now).filter(|_| is_future(&key));
         self.errands.submit(Errand::get(vec![key], Purpose::GetObject(request)).after(session));

@@ -9,7 +9,7 @@ use aft_core::timers::TimerId;
 use prost::Message;
 
 use crate::answering::result_in;
-use crate::call::{CallNumber, Caller};
+use crate::call::{Call, CallNumber, Caller};
 use crate::errands::{Errand, Purpose, entries_of};
 use crate::names::record_key;
 use crate::scheduler::{Awaited, Reply, RequestId, Scheduler, Timer};
@@ -100,12 +100,14 @@ impl Scheduler {
         }
     }
 
-    /// Tells a client that a future has no value yet.
+    /// Answers a client whose call has not ended here in time.
     pub(crate) fn end_wait(&mut self, number: CallNumber, request: RequestId) {
-        let caller = self.calls.get_mut(number).map(|call| &mut call.caller);
-        if let Some(Caller::Future { waiters, .. }) = caller {
+        if let Some(Call { id, caller: Caller::Future { waiters, .. }, .. }) =
+            self.calls.get_mut(number)
+        {
             let ended = waiters.extract_if(.., |waiter| waiter.request == request).collect();
-            self.answer_waiters(ended, "", None);
+            let future = id.clone();
+            self.answer_waiters(ended, &future, None);
         }
     }
 
@@ -119,18 +121,19 @@ impl Scheduler {
         for Waiter { request, form, timer } in waiters {
             self.timers.cancel(timer);
             self.waiters -= 1;
-            let entry = |result: &CallResult| Entry {
-                key: future.to_owned(),
-                value: Some(result.encode_to_vec().into()),
-                ..Entry::default()
-            };
-            let reply = match form {
-                Form::Entry => Reply::Entry(result.map(entry)),
-                Form::Awaited => {
-                    Reply::Awaited(result.cloned().map_or(Awaited::Pending, Awaited::Ended))
+            match (form, result) {
+                (Form::Entry, Some(result)) => {
+                    let value = Some(result.encode_to_vec().into());
+                    let entry = Entry { key: future.to_owned(), value, ..Entry::default() };
+                    self.reply(request, Reply::Entry(Some(entry)));
                 }
-            };
-            self.reply(request, reply);
+                // A get must not miss a value that another client has seen, and a commit may have landed without a reply.
+                (Form::Entry, None) => self.read_object(request, future.to_owned()),
+                (Form::Awaited, _) => {
+                    let awaited = result.cloned().map_or(Awaited::Pending, Awaited::Ended);
+                    self.reply(request, Reply::Awaited(awaited));
+                }
+            }
         }
     }
 }

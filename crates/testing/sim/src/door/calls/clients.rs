@@ -112,18 +112,18 @@ impl Client {
     }
 
     async fn call_any_work(&self) {
+        let may_continue = self.line.chance(20) && self.has_registered(Shape::Single).await;
         let object = self.line.chance(30).then(|| self.any_object());
         let news = self.news.borrow().mark.iter().cloned().chain(object).collect();
         let number = self.calls(|calls| calls.works.len());
         let mut work = Work::draw(&mut self.line.rng(), number, news);
         let has_id = !work.client_id.is_empty();
-        let is_continued = work.shape != Shape::Function && self.line.chance(20);
+        let is_continued = may_continue && work.shape != Shape::Function;
         work.next = is_continued.then_some(number + 1);
         self.add_work(work);
         if is_continued {
             let next = Work::draw_continuation(&mut self.line.rng(), number + 1);
             self.add_work(next);
-            self.register_dag(self.any_scheduler(), Shape::Single).await;
         }
         while has_id && self.line.chance(55) {
             self.line.spawn(self.clone().duplicate(number));
@@ -255,6 +255,13 @@ impl Client {
                 self.register(scheduler, function).await;
             }
         }
+    }
+
+    async fn has_registered(&self, shape: Shape) -> bool {
+        let request = self.ask(self.any_scheduler(), Request::RegisterDag(shape.dag()), None).await;
+        let has_reply = self.calls(|calls| calls.requests[request].reply().is_some());
+        has_reply
+            && self.refusal_of(request).is_none_or(|it| it == CloudburstError::DagAlreadyExists)
     }
 
     fn refusal_of(&self, request: usize) -> Option<CloudburstError> {

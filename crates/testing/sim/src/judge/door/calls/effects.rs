@@ -88,12 +88,13 @@ impl Judge<'_> {
             && needed.all(|run| marked.contains(&run))
     }
 
-    /// Whether some call may have committed a run. The commit of a call with a future writes that, too.
+    /// Whether some call may have committed a run. The last commit of a call with a future writes that, too.
     fn may_have_committed(&self, operation: &Operation<'_>, run: usize) -> bool {
         let run = &self.record.calls.runs[run];
+        let is_continued = self.record.calls.works[run.work].next.is_some();
         let may_have = |call: &Call<'_>| match &call.answer {
             Some(answer) => !matches!(answer.value, Answer::Error(_)),
-            None => call.asked.future().is_none(),
+            None => call.asked.future().is_none() || is_continued,
         };
         let earlier = operation.calls.iter().filter(|call| call.asked.sent <= run.began);
         earlier.filter(|call| call.work == run.work).any(may_have)
