@@ -26,6 +26,7 @@ fn each_fault_and_each_rule_of_calls_happens() {
         "calls: scheduler: is paused beyond a takeover",
         "calls: scheduler: is paused beyond the retry window",
         "calls: scheduler: is stopped",
+        "calls: scheduler: gets a rival",
         "calls: scheduler: is cut off",
         "calls: sidecar: is killed",
         "calls: sidecar: is paused",

@@ -200,7 +200,7 @@ impl<'a> World<'a> {
                 faults = faults.calm();
                 service.iter().for_each(|service| service.end_faults());
             }
-            Some(Severity::Mild) => faults.make_mild(),
+            Some(Severity::Mild | Severity::Rivals) => faults.make_mild(),
             Some(Severity::Usual) | None => {}
         }
         // The plain keys of the store in memory take no members from commits. The catalog of DAGs is a set, too.

@@ -27,6 +27,7 @@ const TRIES: usize = 3;
 const POLLS_MAX: usize = 12;
 /// The most quick calls beside a slow one.
 const RIVALS_MAX: usize = 25;
+const BURST: usize = 4;
 const AUDITED_KEYS_MAX: usize = 40;
 /// A commit of a dead process may land during the audit, which therefore reads until nothing changes.
 const AUDITS_MAX: usize = 4;
@@ -107,8 +108,21 @@ impl Client {
                 let key = known.unwrap_or_else(|| self.any_object());
                 self.ask(self.any_scheduler(), Request::Get(key), None).await;
             }
+            _ if self.calls(|calls| calls.has_rivals) => self.call_contested_works().await,
             _ => self.call_any_work().await,
         }
+    }
+
+    /// Several calls at once, so that a rival finds some of them unfinished.
+    async fn call_contested_works(&self) {
+        for _ in 0..BURST {
+            let number = self.calls(|calls| calls.works.len());
+            let work = Work::draw_contested(&mut self.line.rng(), number);
+            self.add_work(work);
+            let caller = self.clone();
+            self.line.spawn(async move { caller.call(number).await });
+        }
+        self.line.pause(3_000..9_000).await;
     }
 
     async fn call_any_work(&self) {
@@ -192,7 +206,8 @@ impl Client {
         }
         let address = response_address_of(self.calls(|calls| calls.requests.len()));
         // A direct response does not say which DAG has failed.
-        let is_direct = next.is_none() && self.line.chance(50);
+        let has_rivals = self.calls(|calls| calls.has_rivals);
+        let is_direct = next.is_none() && !has_rivals && self.line.chance(50);
         Request::CallDag(DagCall {
             response_address: if is_direct { address } else { String::new() },
             client_id,

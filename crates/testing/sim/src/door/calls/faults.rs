@@ -12,12 +12,15 @@ pub(crate) enum Severity {
     /// The store and the nodes fail seldom.
     Mild,
     Usual,
+    /// The same as `Mild` for the store and the nodes. Two schedulers keep running the same calls.
+    Rivals,
 }
 
 impl Severity {
     pub(crate) fn of(seed: u64, options: &Options) -> Self {
         match Rng::with_seed(seed.rotate_left(41) ^ 0xCA11).u32(..10) {
             0..2 if !options.failovers => Self::Calm,
+            2..4 => Self::Rivals,
             0..8 => Self::Mild,
             _ => Self::Usual,
         }
@@ -43,6 +46,10 @@ pub(super) struct Faults {
     pub(super) stop: f64,
     /// One of two schedulers is paused until the other one has taken its calls over.
     pub(super) stall: f64,
+    /// After a scheduler has returned a future, a new process at the same address takes its calls, although it is only paused.
+    pub(super) rival: f64,
+    /// A commit reaches its door late, so that another one can pass between the read of its premise and itself.
+    pub(super) slow_commit: f64,
     /// A message on a link is lost.
     pub(super) lose: f64,
     /// A message on a link takes up to many seconds, so that later ones overtake it.
@@ -55,6 +62,10 @@ impl Faults {
     pub(super) fn draw(rng: &mut Rng, severity: Severity, options: &Options) -> Self {
         if severity == Severity::Calm {
             return Self::default();
+        }
+        // Races for one call are so rare among the other faults that they need runs of their own.
+        if severity == Severity::Rivals {
+            return Self { rival: 0.3, slow_commit: 0.8, ..Self::default() };
         }
         let mut share = |most: f64| if rng.bool() { rng.f64() * most } else { 0.0 };
         let mut process =
@@ -69,6 +80,7 @@ impl Faults {
             kill_after_value: share(0.5).min(share(1.0)),
             stop: share(0.006),
             stall: share(0.03),
+            ..Self::default()
         };
         if options.fair {
             faults.sidecar = ProcessFaults { cut: faults.sidecar.cut, ..ProcessFaults::default() };

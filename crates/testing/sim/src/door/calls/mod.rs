@@ -73,12 +73,15 @@ impl Processes {
         let mut rng = Rng::with_seed(seed.rotate_left(23) ^ 0xCA11);
         let has_calls = options.feature == Some(Feature::Calls);
         let sites = if has_calls { sites } else { 0 };
-        let schedulers = usize::from(has_calls) * if rng.u32(..5) < 2 { 2 } else { 1 };
+        let severity = Severity::of(seed, options);
+        let has_rivals = severity == Severity::Rivals;
+        let is_pair = rng.u32(..5) < 2 || has_rivals;
+        let schedulers = usize::from(has_calls) * if is_pair { 2 } else { 1 };
         let executors_per_site = if sites == 1 { 4 } else { 2 };
         let executors = (0..sites * executors_per_site).map(|number| number % sites);
         Self {
-            faults: Faults::draw(&mut rng, Severity::of(seed, options), options),
-            stores_calls: rng.u32(..6) > 0,
+            faults: Faults::draw(&mut rng, severity, options),
+            stores_calls: rng.u32(..6) > 0 || has_rivals,
             schedulers: (0..schedulers).map(|_| SchedulerProcess::default()).collect(),
             has_orphans: false,
             sidecars: (0..sites).map(|_| Sidecar::default()).collect(),
@@ -109,11 +112,12 @@ impl Processes {
 impl World<'_> {
     pub(super) fn start_schedulers(&mut self) {
         let count = self.doors.calls.schedulers.len();
-        let has_no_faults = Severity::of(self.seed, &self.options) == Severity::Calm;
+        let severity = Severity::of(self.seed, &self.options);
         self.record_calls(|calls| {
             calls.schedulers = count;
             calls.are_stored = self.doors.calls.stores_calls;
-            calls.is_calm = has_no_faults;
+            calls.is_calm = severity == Severity::Calm;
+            calls.has_rivals = severity == Severity::Rivals;
         });
         (0..count).for_each(|number| self.start_scheduler(number));
     }

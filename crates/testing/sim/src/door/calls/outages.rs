@@ -50,6 +50,18 @@ impl World<'_> {
         calls.schedulers[number].paused_until = self.elapsed + time;
     }
 
+    /// Replaces the other process, and holds this one up for about as long as the new one needs to find its calls.
+    pub(super) fn start_rival_of(&mut self, number: usize) {
+        if !self.has_running_peer(number) {
+            return;
+        }
+        self.report.counts.note("scheduler: gets a rival");
+        let calls = &mut self.doors.calls;
+        let time = Duration::from_millis(calls.rng.u64(500..4_000));
+        calls.schedulers[number].paused_until = self.elapsed + time;
+        self.kill_scheduler(1 - number);
+    }
+
     fn stop_scheduler(&mut self, number: usize) {
         self.note(number, 0, &"the scheduler is told to stop");
         self.report.counts.note("scheduler: is stopped");
@@ -71,6 +83,7 @@ impl World<'_> {
         let calls = &mut self.doors.calls;
         // Mostly so soon that some nodes have not heard of its last commits.
         let delay = match may_stay_away && calls.chance(0.3) {
+            _ if calls.faults.rival > 0.0 => Duration::ZERO,
             true => Duration::from_millis(calls.rng.u64(TAKEOVER_MS)),
             false => calls.outage() / 8,
         };

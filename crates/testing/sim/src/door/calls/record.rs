@@ -22,6 +22,8 @@ pub(crate) struct Calls {
     pub(crate) schedulers: usize,
     /// The schedulers store each call that has a future.
     pub(crate) are_stored: bool,
+    /// Both schedulers claim one address, so each new process takes the calls of the other one.
+    pub(crate) has_rivals: bool,
     /// The run has no faults, and no node has low limits in the end. Without faults, no node restarts.
     pub(crate) is_calm: bool,
     /// The store has taken commits after the faults, so each call could end.

@@ -42,12 +42,14 @@ pub(super) fn address_of(scheduler: usize) -> SocketAddr {
 
 impl World<'_> {
     pub(super) fn start_scheduler(&mut self, number: usize) {
+        let has_rivals = self.record_calls(|calls| calls.has_rivals);
         let calls = &mut self.doors.calls;
+        let own = format!("{number}.{}", calls.schedulers[number].moves);
         let config = Config {
             deadline: DEADLINE,
             epoch: Duration::from_nanos(EPOCH_NS),
             stores_calls: calls.stores_calls,
-            address: format!("{number}.{}", calls.schedulers[number].moves),
+            address: if has_rivals { String::new() } else { own },
             ..Config::default()
         };
         let scheduler = Scheduler::new(config, self.elapsed, calls.rng.u64(..));
@@ -135,10 +137,14 @@ impl World<'_> {
                 Output::Reply { .. } | Output::Respond { .. } | Output::Ended { .. } => 1.0,
             };
             let has_value = matches!(output, Output::Reply { reply: Reply::Entry(Some(_)), .. });
+            let has_id = matches!(&output, Output::Reply { reply: Reply::Generic(reply), .. }
+                if reply.success && !reply.response_id.is_empty());
             self.carry_out(number, output);
             let calls = &mut self.doors.calls;
             if has_value && calls.chance(calls.faults.kill_after_value) {
                 self.kill_scheduler(number);
+            } else if has_id && calls.chance(calls.faults.rival) {
+                self.start_rival_of(number);
             } else {
                 self.disturb_scheduler(number, weight);
             }

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use aft_agent::{Agent, Config, Liveness, Output};
-use aft_api::v1::TransactResponse;
+use aft_api::v1::transact_request::End;
+use aft_api::v1::{TransactRequest, TransactResponse};
 use aft_calls::{ExecutorRequest, ToSidecar};
 use aft_scheduler::Link;
 
@@ -27,6 +28,8 @@ pub(crate) enum Input {
     Request(Route, ExecutorRequest),
     Liveness(u64, Liveness),
     Response(aft_agent::Ticket, TransactResponse),
+    /// A request of the agent with this incarnation has been held up on its way to the door.
+    Late(u64, aft_agent::Ticket, Box<TransactRequest>),
 }
 
 #[derive(Default)]
@@ -76,7 +79,12 @@ impl World<'_> {
             Input::Message(on, message) if on.0 == self.sites[site].incarnation => {
                 agent.message(now, message);
             }
-            Input::Timer(_) | Input::Message(..) => {}
+            Input::Late(incarnation, ticket, request)
+                if incarnation == self.sites[site].incarnation =>
+            {
+                self.call_door(site, ticket, request);
+            }
+            Input::Timer(_) | Input::Message(..) | Input::Late(..) => {}
             Input::Request(route, request) => agent.request(now, route, request),
             Input::Liveness(executor, liveness) => agent.executor_is(now, executor, liveness),
             Input::Response(ticket, response) => agent.responded(now, ticket, response),
@@ -106,12 +114,7 @@ impl World<'_> {
             let mut weight = 1.0;
             match output {
                 Output::Reply { to, reply } => self.reply_to_executor(to, reply),
-                Output::Transact { ticket, request } => {
-                    let ticket = Ticket(AGENT_BIT | ticket.0);
-                    let request = Box::new(request);
-                    let call = DoorEvent::Call { site, ticket, at: self.elapsed, request };
-                    self.schedule(Duration::ZERO, SimEvent::Door(call));
-                }
+                Output::Transact { ticket, request } => self.transact(site, ticket, request.into()),
                 Output::Send { to, message } => {
                     weight = weight_of_report(&message);
                     let mut schedulers = 0..self.doors.calls.schedulers.len();
@@ -122,6 +125,22 @@ impl World<'_> {
             }
             self.disturb_sidecar(site, weight);
         }
+    }
+
+    fn transact(&mut self, site: usize, ticket: aft_agent::Ticket, request: Box<TransactRequest>) {
+        let calls = &mut self.doors.calls;
+        if !matches!(request.end, Some(End::Commit(_))) || !calls.chance(calls.faults.slow_commit) {
+            return self.call_door(site, ticket, request);
+        }
+        let delay = IDLE_MAX.mul_f64(calls.rng.f64());
+        let input = Input::Late(self.incarnation(site), ticket, request);
+        self.schedule_call_event(delay, CallEvent::Sidecar(site, input));
+    }
+
+    fn call_door(&mut self, site: usize, ticket: aft_agent::Ticket, request: Box<TransactRequest>) {
+        let ticket = Ticket(AGENT_BIT | ticket.0);
+        let call = DoorEvent::Call { site, ticket, at: self.elapsed, request };
+        self.schedule(Duration::ZERO, SimEvent::Door(call));
     }
 
     fn disturb_sidecar(&mut self, site: usize, weight: f64) {

@@ -112,6 +112,18 @@ impl Work {
         Self { shape, scripts, client_id, is_outpaced: false, next: None, is_continuation: false }
     }
 
+    /// A work that two schedulers often end in different ways. It reads nothing, so no conflict keeps both from committing.
+    pub(super) fn draw_contested(rng: &mut Rng, number: usize) -> Self {
+        let nap = Step::Sleep(Duration::from_millis(rng.u64(..1_000)));
+        let script = vec![
+            Step::Put(format!("own/{number}")),
+            nap,
+            Step::Raise { text: RAISED, percent: 40 },
+        ];
+        let client_id = if rng.bool() { format!("id {number}") } else { String::new() };
+        Self { scripts: vec![script], client_id, ..Self::new(Shape::Single) }
+    }
+
     /// Draws the work with this number, which is to continue another one.
     pub(super) fn draw_continuation(rng: &mut Rng, number: usize) -> Self {
         let mut work = Self { is_continuation: true, ..Self::new(Shape::Single) };
