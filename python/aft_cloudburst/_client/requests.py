@@ -49,7 +49,8 @@ def _fill_call(call: Any, stage: Continuation) -> None:
     call.name = checked_text("the name of a DAG", stage.name)
     if stage.output_key is not None:
         call.output_key = checked_text("output_key", stage.output_key)
-    if not (stage.arguments is None or isinstance(stage.arguments, Mapping)):
+    # The test for `typing.Mapping` is slow, so it comes last.
+    if not (stage.arguments is None or isinstance(stage.arguments, (dict, Mapping))):
         raise TypeError("arguments must be a dict with a list for each function, under its name")
     for function, given in (stage.arguments or {}).items():
         entry = call.arguments.add(key=checked_text("the name of a function", function))

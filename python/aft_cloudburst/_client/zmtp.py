@@ -56,8 +56,9 @@ class Reader:
         self._buffer += data
         messages: List[List[bytes]] = []
         if self._has_greeting or self._take_greeting():
-            while self._take_frame(messages):
-                pass
+            with memoryview(self._buffer) as view:
+                taken = self._take_frames(view, messages)
+            del self._buffer[:taken]
         return messages
 
     def _take_greeting(self) -> bool:
@@ -68,23 +69,24 @@ class Reader:
             del self._buffer[: len(_GREETING)]
         return self._has_greeting
 
-    def _take_frame(self, messages: List[List[bytes]]) -> bool:
-        buffer = self._buffer
-        header = _LONG_HEADER if buffer and buffer[0] & _LONG else _SHORT_HEADER
-        if len(buffer) < header.size:
-            return False
-        flags, size = header.unpack_from(buffer)
-        end = header.size + size
-        if len(buffer) < end:
-            return False
-        with memoryview(buffer) as view:
-            frame = view[header.size : end].tobytes()
-        del buffer[:end]
-        if flags & _COMMAND:
-            self.is_ready = self.is_ready or frame.startswith(_READY)
-            return True
-        self._frames.append(frame)
-        if not flags & _MORE:
-            messages.append(self._frames)
-            self._frames = []
-        return True
+    def _take_frames(self, view: memoryview, messages: List[List[bytes]]) -> int:
+        """Take all complete frames, and give the number of their bytes."""
+        start, length = 0, len(view)
+        while start < length:
+            header = _LONG_HEADER if view[start] & _LONG else _SHORT_HEADER
+            body = start + header.size
+            if length < body:
+                break
+            flags, size = header.unpack_from(view, start)
+            if length < body + size:
+                break
+            start = body + size
+            frame = view[body:start].tobytes()
+            if flags & _COMMAND:
+                self.is_ready = self.is_ready or frame.startswith(_READY)
+                continue
+            self._frames.append(frame)
+            if not flags & _MORE:
+                messages.append(self._frames)
+                self._frames = []
+        return start
