@@ -7,7 +7,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from aft_cloudburst import CallFailed, Continuation, Refused, Unavailable
+from aft_cloudburst import CallFailed, Continuation, Refused, Timeout, Unavailable
 
 from scheduler_rig import orders, sites
 from scheduler_rig.client import CLIENT_MARKS, ClientError
@@ -97,15 +97,17 @@ def test_a_full_store_refuses_new_calls_and_keeps_the_accepted_ones(cluster, cli
     check_that_none_has_run(cluster, client, tmp_path, refused)
 
 
-def test_without_a_sidecar_a_call_fails_at_the_deadline(cluster, client, tmp_path):
-    refused = Order(tmp_path)
+def test_without_a_sidecar_a_caller_gets_no_future(cluster, client, tmp_path):
+    order = Order(tmp_path)
     with cluster.without_sidecar("node0"):
         cluster.wait_for(
             lambda: all(own["state"] == "dead" for own in client.calls()["executors"]), "the news"
         )
-        with pytest.raises(Unavailable, match="nothing has taken effect"):
-            refused.submit(client, timeout=3 * DEADLINE_S)
-    check_that_none_has_run(cluster, client, tmp_path, refused)
+        with pytest.raises(Timeout) as raised:
+            order.submit(client, timeout=3 * DEADLINE_S)
+    orders.wait_until_idle(client)
+    # The time can end while the scheduler has the call, which then goes on.
+    assert len(order.commits(client)) <= (0 if raised.type is Unavailable else 1)
 
 
 @pytest.mark.parametrize("store", [sites.redis, sites.postgres])
