@@ -36,7 +36,9 @@ with aft_cloudburst.Client(sys.argv[1]) as client:
 
 @pytest.fixture(scope="module")
 def cloudburst():
-    with running(Installation(), "--deadline", str(PATIENCE_S), of_sidecars=["--anna-isolation"]) as started:
+    with running(
+        Installation(), "--deadline", str(PATIENCE_S), of_sidecars=["--anna-isolation"]
+    ) as started:
         yield started
 
 
