@@ -32,6 +32,12 @@ def slow_commit(cloudburst, place):
         cloudburst.server.process.send_signal(signal.SIGCONT)
 
 
+def submit_next(cloudburst, dag, place, *steps):
+    """Store a call behind the one at the gate. A slow commit would hold its record up."""
+    until(lambda: runs(place / "arrived"), PATIENCE_S)
+    cloudburst.submit(dag.call({"a": [["note", str(place / "next")], *steps]}))
+
+
 def submit(cloudburst, dag, kind, steps):
     """Make a call of this kind, and give a function that waits for its answer."""
     if kind == "direct":
@@ -66,9 +72,8 @@ def test_the_next_function_does_not_cost_a_call_its_answer(setup, kind, fault, p
         dag, [executor] = cloudburst.dag("a"), cloudburst.executors()
         large = "x" * 5000
         answer = submit(cloudburst, dag, kind, [["count", prefix], *gate(tmp_path), ["return", large]])
+        submit_next(cloudburst, dag, tmp_path, ["hold the interpreter", 10 * PATIENCE_S])
         with slow_commit(cloudburst, tmp_path):
-            steps = [["note", str(tmp_path / "next")], ["hold the interpreter", 10 * PATIENCE_S]]
-            cloudburst.submit(dag.call({"a": steps}))
             until(lambda: runs(tmp_path / "next"), PATIENCE_S)
             if fault == "crash":
                 cloudburst.kill_executor(executor.pid)
@@ -84,8 +89,8 @@ def test_a_call_whose_sidecar_dies_in_the_commit_takes_effect_once(setup, kind, 
     with started(setup) as cloudburst:
         dag = cloudburst.dag("a")
         answer = submit(cloudburst, dag, kind, [["count", prefix], *gate(tmp_path), ["get", prefix]])
+        submit_next(cloudburst, dag, tmp_path)
         with slow_commit(cloudburst, tmp_path):
-            cloudburst.submit(dag.call({"a": [["note", str(tmp_path / "next")]]}))
             until(lambda: runs(tmp_path / "next"), PATIENCE_S)
             cloudburst.nodes[0].daemon.kill()
         cloudburst.nodes[0].restart()

@@ -107,12 +107,15 @@ def test_calls_leave_the_executor_of_a_paused_sidecar(of_sidecars, prefix, tmp_p
         assert not cloudburst.has_response()
 
 
-def test_while_the_only_sidecar_is_paused_a_direct_call_fails_and_a_future_waits(prefix):
+def test_while_the_only_sidecar_is_paused_a_direct_call_fails_and_a_future_waits(prefix, tmp_path):
     with started(deadline_s=1, executors=1) as cloudburst:
         call = cloudburst.dag("a").call({"a": [["count", prefix]]})
+        # Only a running sidecar can store a call, which then waits for the executor.
+        occupy(cloudburst, tmp_path / "slow")
+        future = cloudburst.submit(call)
         with paused(cloudburst.nodes[0]):
-            future = cloudburst.submit(call)
             error = error_of(cloudburst.run_directly(call))
+        (tmp_path / "slow/open").touch()
         assert "gave up after" in error
         assert "taken effect" not in error
         assert_all_succeed(cloudburst, [future])
