@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import stat
+import uuid
 from pathlib import Path
 
 import pytest
@@ -16,7 +17,8 @@ from pages import blocks_of
 from test_cloudburst_up import CONNECT, Cluster
 
 pytestmark = [pytest.mark.own_network, cloudburst_stores.in_one_run]
-PASSWORD = "sesame-1234"
+#: A test that runs in another process may have its own password on a command line.
+PASSWORD = f"sesame-{uuid.uuid4().hex}"
 SUBMIT = """
 def visit(cloudburst):
     cloudburst.put("visits", (cloudburst.get("visits") or 0) + 1)
