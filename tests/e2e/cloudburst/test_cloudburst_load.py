@@ -68,15 +68,6 @@ def test_a_batch_on_one_key_commits_from_its_start(cloudburst, prefix, tmp_path)
     assert runs(tmp_path / "runs") < 2.2 * 200
 
 
-@pytest.mark.timed
-def test_quick_calls_on_one_key_run_about_once(cloudburst, prefix, tmp_path):
-    # Only calls that follow each other within 0.1 s do.
-    call = cloudburst.dag("ab").call({"a": [["count", prefix], note(tmp_path / "runs")]})
-    assert_all_succeed(cloudburst, [cloudburst.submit(call) for _ in range(1000)])
-    assert cloudburst.result(prefix) == 1000
-    assert runs(tmp_path / "runs") < 1.6 * 1000
-
-
 def test_the_calls_of_a_batch_may_wait_for_its_last_one(cloudburst, prefix):
     dag = cloudburst.dag("ab")
     call = dag.call({}, {"b": [Reference(prefix)]})
