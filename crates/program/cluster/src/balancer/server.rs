@@ -91,9 +91,10 @@ impl Balancer {
 
     /// Whether the loop still asks the nodes.
     pub(super) fn is_alive(&self) -> bool {
-        let last_round = self.nodes.lock().last_round();
+        // The first round is due at the start.
+        let last_round = self.nodes.lock().last_round().unwrap_or_default();
         let stuck = STUCK_MIN.max(2 * self.interval);
-        last_round.is_some_and(|began| self.clock.elapsed() < began + stuck)
+        self.clock.elapsed() < last_round + stuck
     }
 
     /// Drains a node, or takes the node back. Returns when the node has confirmed the order.
