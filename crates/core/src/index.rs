@@ -364,6 +364,18 @@ impl VersionIndex {
         self.keys.get(key).is_some_and(is_whole)
     }
 
+    /// Whether the entry of `key` has each installed version that is newer than `version`. `None` is older than all versions.
+    pub fn has_all_after(&self, key: &Key, version: Option<&Version>) -> bool {
+        let has_all = |known: &Versions| match version {
+            Some(version) => {
+                known.floor.max(known.dropped_below) <= version.timestamp
+                    && self.has_at(key, version)
+            }
+            None => !known.is_pruned,
+        };
+        self.keys.get(key).is_some_and(|known| !known.is_partial && has_all(known))
+    }
+
     /// Whether `key` may have versions even if it has no entry.
     pub fn has_gaps_at(&self, key: &Key) -> bool {
         self.has_gaps || (self.has_result_gaps && key.is_result())

@@ -228,33 +228,11 @@ def test_with_isolation_levels_members_appear_together_with_their_call(half):
     assert not broken(*history, has_isolation=False)
 
 
-def joined(*calls, began=0):
-    """The rules that these calls break, beside a recorded transfer and an addition at this time."""
-    adders = call(RECORD, 0, saw(x=[], y=[])), call(JOIN, began, saw())
-    return broken(*adders, *calls, end(s=[4, 5], x=[4], y=[4]))
-
-
-def test_only_the_last_adder_of_a_set_must_be_seen_whole():
-    half = call(AUDIT, 0, saw(s=[4, 5], x=[]))
-    assert not joined(half)
-    assert not joined(half, call(Operation(7), 0, saw(s=[4])))
-    assert joined(half, call(Operation(7), 0, saw(s=[5]))) == {"fractured read"}
-    assert joined(half, began=-2) == {"fractured read"}
-
-
-def test_all_readers_of_a_version_fit_the_same_last_adder():
-    adders = [
-        call(Operation(number, {key: 0}, frozenset("s")), 0, saw())
-        for number, key in ((6, "x"), (7, "y"))
-    ]
-    history = *adders, call(AUDIT, 0, saw(s=[6, 7], x=[])), end(s=[6, 7], x=[6], y=[7])
-    assert not broken(*history)
-    assert broken(*history, call(Operation(10), 0, saw(s=[6, 7], y=[]))) == {"fractured read"}
-
-
-def test_the_versions_of_a_set_follow_each_other():
-    rivals = call(AUDIT, 0, saw(s=[4])), call(Operation(7), 0, saw(s=[5]))
-    assert joined(*rivals) == {"fractured read"}
+def test_each_adder_of_a_set_must_be_seen_whole():
+    adders = call(RECORD, 0, saw(x=[], y=[])), call(JOIN, 0, saw())
+    history = *adders, end(s=[4, 5], x=[4], y=[4])
+    assert not broken(*history, call(AUDIT, 0, saw(s=[4, 5], x=[4])))
+    assert broken(*history, call(AUDIT, 0, saw(s=[4, 5], x=[]))) == {"fractured read"}
 
 
 def test_no_member_is_seen_without_the_key_that_all_adders_write():

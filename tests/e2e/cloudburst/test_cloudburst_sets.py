@@ -66,11 +66,12 @@ def upload(cloudburst, key, number):
     )
 
 
-def overtaken(cloudburst, place, slow_steps, quick_steps):
-    """Run a call while another one stands at its gate. Give the result of the slow one."""
+def overtaken(cloudburst, place, slow_steps, *quick_calls):
+    """Run calls while another one stands at its gate. Give the result of the slow one."""
     future = cloudburst.single(slow_steps)
     with at_gate(place):
-        call(cloudburst, *quick_steps)
+        for steps in quick_calls:
+            call(cloudburst, *steps)
     return cloudburst.result(future)
 
 
@@ -121,6 +122,16 @@ def test_a_reader_sees_no_half_of_a_commit_with_a_set(cloudburst, prefix, tmp_pa
     steps = [["get", prefix + first], *gate(tmp_path), ["get", prefix + second], ["get", prefix + first]]
     seen = overtaken(cloudburst, tmp_path, steps, pay(2))["read"]
     assert len(seen[prefix + "paid"]) == seen[prefix + "revenue"]
+
+
+def test_a_reader_sees_no_half_of_a_commit_that_another_addition_follows(cloudburst, prefix, tmp_path):
+    def pay(order):
+        return [["put", prefix + "paid", {order}], ["count", prefix + "revenue"]]
+
+    call(cloudburst, *pay(1))
+    steps = [["get", prefix + "revenue"], *gate(tmp_path), ["get", prefix + "paid"]]
+    seen = overtaken(cloudburst, tmp_path, steps, pay(2), [["put", prefix + "paid", {0}]])["read"]
+    assert len({*seen[prefix + "paid"]} - {0}) == seen[prefix + "revenue"]
 
 
 @pytest.mark.parametrize("links", ["a", "ab", "ac bc"])

@@ -13,7 +13,7 @@ use aft_core::{Key, KeyRange};
 use aft_node::{Isolation, ReadsToCheck, Refusal, SeenValue};
 
 /// The keys of one read. The node answers other requests between two reads.
-const KEYS_AT_ONCE: usize = 1_000;
+pub(crate) const KEYS_AT_ONCE: usize = 1_000;
 
 impl Task {
     /// Fails with a conflict if a read of the attempt is outdated.
@@ -74,24 +74,25 @@ impl Task {
     }
 
     /// Fails if the range has a key that the attempt's listing did not show.
-    async fn confirm_range(
-        &self,
-        mut range: KeyRange,
-        reads: &ReadsToCheck,
-    ) -> Result<(), Failure> {
+    async fn confirm_range(&self, range: KeyRange, reads: &ReadsToCheck) -> Result<(), Failure> {
         let is_known = |key: &Key| {
             reads.keys.binary_search_by(|(other, _)| other.cmp(key)).is_ok()
                 || reads.written.binary_search(key).is_ok()
                 || is_hidden(key, &reads.ranges)
         };
+        let listed = self.keys_in(range).await?;
+        listed.iter().find(|key| !is_known(key)).map_or(Ok(()), |key| Err(conflict(key)))
+    }
+
+    /// The keys that have a value now in a range that an attempt has listed.
+    pub(crate) async fn keys_in(&self, mut range: KeyRange) -> Result<Vec<Key>, Failure> {
+        let mut listed = Vec::new();
         loop {
             let (keys, next) = self.scan(None, range.clone(), KEYS_AT_ONCE, false).await?;
-            if let Some((key, _)) = keys.iter().find(|(key, _)| !is_known(key)) {
-                return Err(conflict(key));
-            }
+            listed.extend(keys.into_iter().map(|(key, _)| key));
             // The last page of the attempt may have ended at this very key.
             if next.is_none() || range.up_to.is_some() && next >= range.up_to {
-                return Ok(());
+                return Ok(listed);
             }
             range.after = next;
         }

@@ -601,6 +601,12 @@ impl Request<'_> {
             true => self.plan.level.asked,
             false => self.level_of(attempt).await,
         };
+        let has_additions = self.has_additions(attempt);
+        let adders = sets::confirm_adders(&self.task, &attempt.stored, level, has_additions);
+        if let Err(failure) = Box::pin(adders).await {
+            let verdict = additions::give_up(&self.task, attempt, failure).await?;
+            return self.decided(attempt, verdict).await;
+        }
         Box::pin(sets::end_segments(&self.task, &attempt.stored)).await;
         let is_one_merge = self.plan.is_whole() && matches!(self.plan.steps[..], [Step::Merge(_)]);
         let verdict = match additions::Deferred::take(&self.task, &attempt.stored, is_one_merge) {

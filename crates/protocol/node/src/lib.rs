@@ -35,6 +35,7 @@ mod leak_check;
 mod mode;
 mod named_commits;
 mod new_history;
+mod passed_commits;
 mod peer;
 mod questions;
 mod read_check;
@@ -82,6 +83,7 @@ pub use effect::{
 pub use errands::{Errand, Report, Reported};
 pub use event::{Demands, Event, Isolation, Lifetime, NewValue, Now, OpId, RequestId, StoreResult};
 pub use mode::Mode;
+pub use passed_commits::{ReadAt, VersionsRead};
 pub use peer::{
     Address, AnnouncedValue, BufferedReadReply, BufferedReadRequest, Finished, ForwardReply,
     ForwardRequest, GatherReply, GatherRequest, GossipBatch, GraceReply, GraceRequest, Holder, Hop,

@@ -6,5 +6,5 @@
 | `deployment`, `machines`, `stores` | Cloudburst, its sidecars and its store, on network namespaces |
 | `workload`, `clients`, `future_readers` | the operations, and their calls |
 | `faults` | the kinds of faults, and their order |
-| `history`, `judge`, `serial_order`, `set_versions` | the record of a run, and its promises |
+| `history`, `judge`, `serial_order` | the record of a run, and its promises |
 """

@@ -12,7 +12,6 @@ from typing import NamedTuple
 
 from cloudburst_faults.history import Answer, Call, History, Outcome, Read
 from cloudburst_faults.serial_order import cycle_among
-from cloudburst_faults.set_versions import View, fractures
 
 #: The default of the scheduler's `--deadline`.
 DEADLINE_S = 60
@@ -119,8 +118,6 @@ class _Data:
             yield from self._reads_are_atomic(call, answer)
             yield from self._reads_are_fresh(call, answer)
             yield from self._code_is_current(call, answer)
-        if self._has_isolation:
-            yield from self._sets_are_atomic()
         yield from self._final_state_is_complete()
 
     def _repeats_get_one_result(self) -> Iterator[Violation]:
@@ -164,23 +161,12 @@ class _Data:
         values = {read.key: read.entries for read in reads}
         if any(read.entries != values[read.key] for read in reads):
             yield Violation("unrepeatable read", f"{call} read {reads}")
-        # The earlier entries of a list only tell of overwritten versions. Sets have a rule of their own.
-        writers = {read.entries[-1] for read in reads if read.entries and read.key not in self._sets}
+        writers = {number for read in reads for number in self._authors_of(read)}
         for writer in writers & self._operations.keys():
             for key in self._operations[writer].keys & values.keys():
                 if self._misses(values[key], writer, key):
                     text = f"{call} read a write of operation {writer}, but {values[key]} in {key}"
                     yield Violation("fractured read", text)
-
-    def _sets_are_atomic(self) -> Iterator[Violation]:
-        views: dict[str, dict[frozenset[int], list[View]]] = defaultdict(lambda: defaultdict(list))
-        for call, answer in self._results:
-            values = {read.key: read.entries for read in answer.reads}
-            for key in values.keys() & self._sets:
-                views[key][frozenset(values[key])].append((call, values))
-        for key, versions in views.items():
-            for text in fractures(key, versions, self._operations, self._precedes):
-                yield Violation("fractured read", text)
 
     def _reads_are_fresh(self, call: Call, answer: Answer) -> Iterator[Violation]:
         began = self._first_start(call)
@@ -243,6 +229,10 @@ class _Data:
 
     def _is_list(self, key: str) -> bool:
         return key not in self._sets and key not in self._outputs
+
+    def _authors_of(self, read: Read) -> tuple[int, ...]:
+        """The operations whose own writes are in a value. A list only tells of the earlier ones."""
+        return read.entries if read.key in self._sets else read.entries[-1:]
 
     def _amount(self, number: int, key: str) -> int | None:
         """What an operation adds to the balance of a key. `None` if it does not write that key."""

@@ -303,7 +303,12 @@ fn keys_of(additions: &[(Key, Addition)]) -> Vec<Key> {
     additions.iter().map(|(key, _)| key.clone()).collect()
 }
 
-async fn give_up(task: &Task, attempt: &Attempt, failure: Failure) -> Result<Verdict, Failure> {
+/// Aborts an attempt for this reason, unless it has committed.
+pub(crate) async fn give_up(
+    task: &Task,
+    attempt: &Attempt,
+    failure: Failure,
+) -> Result<Verdict, Failure> {
     Ok(match task.abort(attempt).await? {
         Verdict::Aborted(_) => Verdict::Aborted(failure),
         committed => committed,

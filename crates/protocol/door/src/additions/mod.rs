@@ -18,7 +18,7 @@ use aft_api::v1::{self, Failure, Warning};
 use aft_core::{Key, Timestamp, abbreviated};
 use aft_node::{Lifetime, NewValue, ReadValue};
 
-pub(crate) use commit::{Deferred, apply_now, commit};
+pub(crate) use commit::{Deferred, apply_now, commit, give_up};
 pub(crate) use pending::{Additions, Overlay, inherit};
 
 /// The reason of the failure for a sum outside of its bounds.

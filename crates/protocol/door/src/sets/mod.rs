@@ -2,9 +2,11 @@
 //!
 //! - `pending` keeps the members of running attempts.
 //! - `reads` shows sets to a get, and `plain` adds what other programs have merged into Anna's set.
+//! - `adders` checks that a reader has seen the whole commit of each member.
 //! - `unions` prepares the writes of a commit, which are committed like the sums of additions. `tiers` lays the members out.
 //! - `segments` fetches the members that have left a head, and `endings` deletes a set with its key.
 
+mod adders;
 mod endings;
 mod pending;
 mod plain;
@@ -23,6 +25,7 @@ use aft_node::{NodeConfig, ReadValue, Refusal};
 use aft_storage::sets::{self, SetRecord};
 use aft_storage::{GuardSupport, StorageError};
 
+pub(crate) use adders::confirm_adders;
 pub(crate) use endings::{end_segments, end_with_keys, segments_of_replaced};
 pub(crate) use pending::{BySet, Changes, Merges, inherit, on_several_nodes};
 pub(crate) use plain::Publication;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::plain::{self, Surplus};
 use super::segments::{Head, Segments};
-use super::{Merge, conflict, has_guards, has_sets};
+use super::{Merge, adders, conflict, has_guards, has_sets};
 use crate::steps::Work;
 use crate::task::Task;
 use aft_api::ErrorCode;
@@ -136,8 +136,9 @@ fn heads_in(candidates: &[Candidate], reads: &[ReadValue]) -> Result<Vec<Head>, 
 /// Reads keys and all their heads in one get. Returns only the heads of the candidates.
 async fn read_together(task: &Task, keys: &[Key]) -> Result<(Vec<ReadValue>, Vec<Head>), Failure> {
     let with_heads: Vec<_> = keys.iter().map(sets::head_of).collect();
-    let wanted = keys.iter().chain(with_heads.iter().flatten()).cloned().collect();
-    let mut reads = task.get(None, wanted).await?;
+    let wanted: Vec<_> = keys.iter().chain(with_heads.iter().flatten()).cloned().collect();
+    let mut reads = task.get(None, wanted.clone()).await?;
+    adders::confirm_get(task, &wanted, &reads).await?;
     let mut found = reads.split_off(keys.len()).into_iter();
     let by_place: Vec<_> =
         with_heads.iter().map(|head| head.as_ref().and_then(|_| found.next())).collect();

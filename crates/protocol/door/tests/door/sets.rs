@@ -137,6 +137,35 @@ fn a_get_shows_no_member_of_a_commit_whose_other_key_was_read_before() {
     assert_eq!(shown(&driver.ask(1, within(&audit, get_set()))), ["first"]);
 }
 
+/// Lets a transaction get the revenue before these commits and the set after them. Returns the reason why it cannot commit.
+fn audit_around(commits: Vec<Vec<Step>>) -> Option<String> {
+    let mut driver = Driver::new();
+    let whole = |steps| with_steps(steps, TransactRequest::default());
+    assert_eq!(driver.ask(2, whole(vec![adding(&["first"]), put(["revenue"])])).error, None);
+    let audit = driver.ask(1, begin(Isolation::ReadAtomic, get(["revenue"])));
+    for steps in commits {
+        assert_eq!(driver.ask(2, whole(steps)).error, None);
+    }
+    driver.ask(1, commit(&audit, get_set())).error.map(|failure| failure.reason)
+}
+
+#[test]
+fn no_reader_commits_with_half_of_an_earlier_adder() {
+    let pay = vec![adding(&["second"]), put(["revenue"])];
+    assert_eq!(audit_around(vec![pay, vec![adding(&["free"])]]).as_deref(), Some("conflict"));
+}
+
+#[test]
+fn a_reader_of_a_set_has_no_conflict_with_a_writer_that_adds_nothing() {
+    assert_eq!(audit_around(vec![vec![put(["revenue"])], vec![adding(&["free"])]]), None);
+}
+
+#[test]
+fn a_reader_of_a_set_has_no_conflict_with_an_adder_that_it_does_not_see() {
+    let pay = vec![adding(&["second"]), put(["revenue"])];
+    assert_eq!(audit_around(vec![vec![adding(&["free"])], pay]), None);
+}
+
 #[test]
 fn a_get_is_repeatable_after_its_segments_were_merged() {
     let mut driver = Driver::new();
