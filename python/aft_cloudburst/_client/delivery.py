@@ -141,6 +141,11 @@ class _Delivery:
             )
             if self._is_in_doubt and not self._is_repeatable:
                 raise self._unknown("the next scheduler does not deduplicate calls")
+        # The error of the copy whose future the caller gets must end the earlier copies, too.
+        if self._kind == "call_dag" and self._is_repeatable:
+            call = self._command.call_dag
+            call.submission = call.submission or os.urandom(_TICKET_BYTES)
+            call.is_repeated = self._is_in_doubt
         # Only the same id keeps a repeated write from taking effect twice.
         if self._kind == "write" and not self._is_in_doubt:
             self._command.write.id = yield from self._take_id()

@@ -68,6 +68,8 @@ SCHEMA: wire.Schema = {
         ("output_key", 5, "string"),
         ("client_id", 6, "string"),
         ("continuation", 7, "bytes"),
+        ("submission", 2000, "bytes"),
+        ("is_repeated", 2001, "bool"),
     ],
     # On the wire, a map is a list of such entries.
     "ArgumentsEntry": [("key", 1, "string"), ("value", 2, "Arguments")],

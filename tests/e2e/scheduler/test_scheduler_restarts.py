@@ -7,6 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from aft_cloudburst import CallFailed, Cancelled, Client, Unavailable, UnknownFuture
+from aft_cloudburst._client import blocking
+from aft_cloudburst._client.steps import CLOSED_BY_PEER, Lost
 
 from cloudburst_cluster import PATIENCE_S, error_of
 from daemon import until
@@ -82,6 +84,32 @@ def test_calls_and_cancel_find_a_call_by_each_name_after_a_restart(cluster, clie
         with pytest.raises(Cancelled):
             client.future(order.future).get()
         assert order.commits(client) == []
+
+
+def test_the_error_of_a_repeated_submission_ends_its_first_copy(cluster, client, tmp_path, monkeypatch):
+    order = Order(tmp_path, is_held=True, has_id=True)
+    ask = blocking._Link.ask
+
+    def lose_the_future(link, step):
+        reply = ask(link, step)
+        if order.folder.name.encode() not in step.body:
+            return reply
+        monkeypatch.undo()
+        order.wait_for_runs()
+        cluster.restart_scheduler()
+        order.wait_for_runs(2)
+        link.is_idle = False
+        return Lost(CLOSED_BY_PEER, was_sent=True)
+
+    monkeypatch.setattr(blocking._Link, "ask", lose_the_future)
+    future = client.future(order.submit(client).future)
+    assert client.calls(order.options["client_id"])["matches"] == 2
+    assert future.cancel()
+    order.release()
+    orders.wait_until_idle(client)
+    with pytest.raises(Cancelled):
+        future.get()
+    assert order.commits(client) == []
 
 
 def test_sigterm_finishes_direct_calls_and_hands_the_backlog_over(cluster, client, tmp_path):

@@ -88,6 +88,10 @@ pub(crate) struct Call {
     pub(crate) once: Option<Box<Once>>,
     /// As the caller has given it.
     pub(crate) client_id: String,
+    /// The name that all copies of the request have. Empty if the client sends only one.
+    pub(crate) submission: Bytes,
+    /// An earlier copy may be stored.
+    pub(crate) is_repeated: bool,
     /// The call that follows this DAG, serialized.
     pub(crate) continuation: Option<Bytes>,
     /// The result of the DAG before, while the continuation waits for its own DAG.
@@ -122,6 +126,8 @@ impl Call {
             caller,
             once: None,
             client_id: String::new(),
+            submission: Bytes::new(),
+            is_repeated: false,
             continuation: None,
             carried: None,
             stage: 0,

@@ -59,6 +59,8 @@ pub(crate) fn next_stage(
         call: Some(DagCall {
             output_key: call.output_key().to_owned(),
             client_id: call.client_id.clone(),
+            submission: call.submission.clone(),
+            is_repeated: call.is_repeated,
             ..next
         }),
         id: call.id.clone(),

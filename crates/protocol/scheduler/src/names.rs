@@ -49,6 +49,11 @@ pub(crate) fn stop_key(call_id: &str, stage: u32) -> String {
     format!("_aft.cloudburst/stop/{}/{stage}", uuid_in(call_id))
 }
 
+/// The key that keeps a stage from committing in each copy of a call that its client has sent several times.
+pub(crate) fn shared_stop_key(submission: &[u8], stage: u32) -> String {
+    format!("_aft.cloudburst/stop/{}/{stage}", hex::encode(&Sha256::digest(submission)[..16]))
+}
+
 /// The transaction id that ends a stage of a stored call. It tells no age, so a call may wait for any time.
 pub(crate) fn stage_id(call_id: &str, stage: u32) -> String {
     format!("call-{}-{stage}", uuid_in(call_id))

@@ -14,7 +14,7 @@ use crate::call::{Call, CallNumber, CallState};
 use crate::committing::outcome_request;
 use crate::errands::{Errand, Purpose, change, deletion, entries_of};
 use crate::journal::JournalName;
-use crate::names::{record_key, stage_id, stop_key};
+use crate::names::{record_key, shared_stop_key, stage_id, stop_key};
 use crate::retries::backoff;
 use crate::scheduler::Scheduler;
 
@@ -73,10 +73,17 @@ impl Call {
         Some(premise)
     }
 
+    fn shared_stop_key(&self) -> Option<String> {
+        (!self.submission.is_empty()).then(|| shared_stop_key(&self.submission, self.stage))
+    }
+
     /// An error commits under the id of the stage, so only the stop key tells an attempt under a `client_id` of it.
     pub(crate) fn premise_of_commit(&self, session: Option<Vec<Bytes>>) -> Option<Premise> {
         if self.once.is_some() {
-            return self.premise(Some(0));
+            let mut premise = self.premise(Some(0))?;
+            premise.keys.extend(self.shared_stop_key());
+            premise.versions.resize(premise.keys.len(), 0);
+            return Some(premise);
         }
         // A commit of another scheduler is known to the node long before the store forgets its outcome.
         let premise = self.premise(None)?;
@@ -96,9 +103,12 @@ impl Scheduler {
                     && !call.retries.has_committed
                     && fault.kind() != FaultKind::IdReused =>
             {
-                let key = stop_key(&call.id, call.stage);
-                let stop = change(key, fault.encode_to_vec().into(), Some(STOP_LIFETIME));
-                let errand = Errand::put(vec![stop], Purpose::Stop(number, Box::new(fault)));
+                let why = Bytes::from(fault.encode_to_vec());
+                let own = change(stop_key(&call.id, call.stage), why.clone(), Some(STOP_LIFETIME));
+                // An earlier copy may wait for any time, so its stop key never expires.
+                let shared = call.shared_stop_key().filter(|_| call.is_repeated);
+                let stops = shared.map(|key| change(key, why, None)).into_iter().chain([own]);
+                let errand = Errand::put(stops.collect(), Purpose::Stop(number, Box::new(fault)));
                 self.errands.submit(errand.with_reserved_keys());
             }
             ending => self.send_conclusion(number, ending, changes, None),
@@ -188,16 +198,16 @@ impl Scheduler {
     pub(crate) fn reload(&mut self, number: CallNumber) {
         self.stop(number, CallState::Answering);
         self.give_up_keys(number);
-        let Some(Call { id, stage, record: Some(record), .. }) = self.calls.get_mut(number) else {
-            return;
-        };
+        let Some(call) = self.calls.get_mut(number) else { return };
+        let mut keys = vec![record_key(&call.id), stop_key(&call.id, call.stage), call.id.clone()];
+        keys.extend(call.shared_stop_key());
+        let Some(record) = &mut call.record else { return };
         let pause = if record.reloads == 0 {
             Duration::ZERO
         } else {
             backoff(&mut self.random, record.reloads)
         };
         record.reloads = record.reloads.saturating_add(1);
-        let keys = vec![record_key(id), stop_key(id, *stage), id.clone()];
         self.submit_later(pause, Errand::get(keys, Purpose::Reload(number)).with_reserved_keys());
     }
 
@@ -206,8 +216,10 @@ impl Scheduler {
         number: CallNumber,
         read: Result<TransactResponse, Failure>,
     ) {
-        let entries: Vec<_> = read.into_iter().flat_map(entries_of).collect();
-        let Ok([record, stop, future]) = <[Entry; 3]>::try_from(entries) else {
+        let mut entries = read.into_iter().flat_map(entries_of);
+        let [Some(record), Some(stop), Some(future), shared] =
+            std::array::from_fn(|_| entries.next())
+        else {
             return self.reload(number);
         };
         if let Some(value) = future.value {
@@ -215,7 +227,9 @@ impl Scheduler {
             return self.end_stage(number, Ending::in_future(value), 0);
         }
         match record.value.map(StoredCall::decode) {
-            Some(Ok(stored)) => self.follow_record(number, stored, record.timestamp_ns, stop),
+            Some(Ok(stored)) => {
+                self.follow_record(number, stored, record.timestamp_ns, stop, shared)
+            }
             _ => {
                 self.close_record(number);
                 let why = "the store has neither the call nor its result".to_owned();
@@ -224,7 +238,14 @@ impl Scheduler {
         }
     }
 
-    fn follow_record(&mut self, number: CallNumber, stored: StoredCall, version: u64, stop: Entry) {
+    fn follow_record(
+        &mut self,
+        number: CallNumber,
+        stored: StoredCall,
+        version: u64,
+        stop: Entry,
+        shared_stop: Option<Entry>,
+    ) {
         self.acknowledge_call(number);
         let Some(call) = self.calls.get_mut(number) else { return };
         if stored.stage != call.stage {
@@ -236,8 +257,13 @@ impl Scheduler {
             record.is_own = false;
             record.stop_ns = 0;
         }
-        match stop.value.and_then(|value| Fault::decode(value).ok()) {
-            Some(fault) if call.once.is_some() => self.fence(number, fault, stop.timestamp_ns),
+        let fault_in = |value: Option<Bytes>| Fault::decode(value?).ok();
+        match (fault_in(stop.value), shared_stop.and_then(|shared| fault_in(shared.value))) {
+            (Some(fault), _) if call.once.is_some() => self.fence(number, fault, stop.timestamp_ns),
+            // The caller has got this error from a later copy of the call.
+            (_, Some(fault)) if call.once.is_some() => {
+                self.conclude(number, Ending::Fault(fault), Vec::new())
+            }
             // The call may have been cancelled, or have failed, before it had its DAG.
             _ if call.retries.attempts == 0 => self.enter_stage(number, stored),
             _ if self.end_if_cancelled(number) => {}

@@ -44,6 +44,8 @@ impl Call {
         self.carried = stage.carried.map(Box::new);
         self.arguments = call.arguments;
         self.client_id = call.client_id;
+        self.submission = call.submission;
+        self.is_repeated = call.is_repeated;
         self.continuation = call.continuation;
         self.retries = Retries::default();
         self.attempts.clear();

@@ -102,6 +102,12 @@ pub struct DagCall {
     /// A serialized Continuation.
     #[prost(bytes = "bytes", optional, tag = "7")]
     pub continuation: ::core::option::Option<::prost::bytes::Bytes>,
+    /// A random name that each copy has, if our client may send a call with a future and a `client_id` several times.
+    #[prost(bytes = "bytes", tag = "2000")]
+    pub submission: ::prost::bytes::Bytes,
+    /// An earlier copy may be stored, whose future nobody has. An error of this copy ends that one, too.
+    #[prost(bool, tag = "2001")]
+    pub is_repeated: bool,
 }
 /// The call that follows another one. The result of that one is a further argument of each source.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
