@@ -75,6 +75,8 @@ struct Sources {
     union: Option<BTreeSet<Address>>,
     /// How many answers in a row listed only this node.
     times_alone: u32,
+    /// The configuration has one peer and no other source, so the first answer is complete.
+    has_one_name: bool,
 }
 
 /// Where members come from.
@@ -128,6 +130,11 @@ impl Members {
         self.hosts.send_replace(hosts);
     }
 
+    /// Notes that no manager and no DNS name adds members to these peers.
+    pub fn expect_only(&self, peers: &[Address]) {
+        self.sources.lock().has_one_name = peers.len() == 1;
+    }
+
     /// The members from all sources.
     pub(crate) fn all(&self) -> BTreeSet<Address> {
         self.sources.lock().union.clone().unwrap_or_default()
@@ -145,8 +152,8 @@ impl Members {
             own.is_some_and(|own| sources.by_source.values().any(|listed| listed.contains(own)));
         let is_alone = union.is_empty() && is_listed;
         sources.times_alone = if is_alone { sources.times_alone.saturating_add(1) } else { 0 };
-        let is_told =
-            sources.union.is_some() || !union.is_empty() || sources.times_alone >= TIMES_ALONE;
+        let stays_alone = is_alone && sources.has_one_name || sources.times_alone >= TIMES_ALONE;
+        let is_told = sources.union.is_some() || !union.is_empty() || stays_alone;
         if !is_told || sources.union.as_ref() == Some(&union) {
             return;
         }
@@ -300,6 +307,19 @@ mod tests {
         assert!(list(&["10.0.0.1"; MEMBERS_MAX + 1]).is_err());
         assert!(read_list(&[0xff; 3]).is_err());
         assert!(read_list(&[]).unwrap().is_empty());
+    }
+
+    #[test]
+    fn a_node_whose_only_peer_is_itself_knows_at_once_that_it_is_alone() {
+        let told = |peers: &[&str]| {
+            let peers: Vec<_> = peers.iter().copied().map(Address::from).collect();
+            let members = Members::new(Some("10.0.0.1".into()), drop);
+            members.expect_only(&peers);
+            members.set_peers(peers);
+            members.sources.lock().union.clone()
+        };
+        assert_eq!(told(&["10.0.0.1"]), Some(BTreeSet::new()));
+        assert_eq!(told(&["10.0.0.1", "other.example"]), None);
     }
 
     #[test]

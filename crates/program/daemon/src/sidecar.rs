@@ -443,10 +443,14 @@ fn follow_members(
     let own = Some(config.node_address().into());
     let listener = worker.clone();
     let members = Members::new(own, move |nodes| listener.send(Command::Members(nodes)));
+    let manager = config.cluster.manager();
+    // Until a node knows its members, it aborts no id for a client that asks for its outcome.
+    if manager.is_none() && config.cluster.dns.is_none() {
+        members.expect_only(&config.cluster.peers());
+    }
     members.set_peers(config.cluster.peers());
     runtime.spawn(members::resolve_peers(config.serving.ip, members.clone()));
     runtime.spawn(channels.clone().follow_key());
-    let manager = config.cluster.manager();
     runtime.spawn(channels::find_key_demands(channels.clone(), members.clone(), manager.clone()));
     if let Some(manager) = manager {
         worker.send(Command::Listeners(vec![manager.clone()]));
