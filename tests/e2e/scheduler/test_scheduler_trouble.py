@@ -23,7 +23,7 @@ from scheduler_rig.cluster import (
     executor_variables,
     running,
 )
-from scheduler_rig.prelude import add, crash, note, time, trap
+from scheduler_rig.prelude import Path, add, crash, note, time, trap
 
 pytestmark = CLIENT_MARKS
 REQUEST_PORTS = range(5000, 5007)
@@ -108,6 +108,18 @@ def test_a_function_that_kills_its_executor_fails_after_three_crashes(client, pr
     assert "may have taken effect" not in error
     assert runs(notes) == 3
     assert client.run(client.deploy(add), {add: [prefix]}) == 1
+
+
+def test_a_call_survives_when_its_executors_die_together(client, prefix, tmp_path):
+    def die_at_first(cloudburst, mark, total):
+        if not Path(mark).exists():
+            Path(mark).touch()
+        if time.time() < Path(mark).stat().st_mtime + 2:
+            crash()
+        return total
+
+    dag = client.deploy(add, die_at_first, connections=[(add, die_at_first)])
+    assert client.run(dag, {add: [prefix], die_at_first: [str(tmp_path / "mark")]}) == 1
 
 
 @pytest.mark.parametrize("transport", ["call"], indirect=True)

@@ -17,6 +17,9 @@ use crate::scheduler::{Scheduler, Timer};
 
 /// A call that crashes this many executors would crash them all.
 const CRASHES_MAX: u32 = 3;
+/// The executors of a machine or a pod end at about the same time, and a call would meet them one after the other. So its last
+/// chance comes only when they are gone.
+const PAUSE_BEFORE_LAST_CRASH: Duration = Duration::from_secs(3);
 /// However slow a call is, it fails only after this many conflicts, or this many other failures.
 const CONFLICTS_MIN: u32 = 10;
 const FAILURES_MIN: u32 = 3;
@@ -203,9 +206,13 @@ impl Scheduler {
     /// Retries a call after a failure that no other call has caused.
     pub(crate) fn back_off(&mut self, number: CallNumber, why: &str) {
         let Some(failures) = self.count_failure(number, why) else { return };
+        let pause = backoff(&mut self.random, failures);
+        self.retry_after(number, pause);
+    }
+
+    fn retry_after(&mut self, number: CallNumber, pause: Duration) {
         self.stop(number, CallState::Pausing);
         self.give_up_keys(number);
-        let pause = backoff(&mut self.random, failures);
         self.timers.set(self.now + pause, Timer::Retry(number));
     }
 
@@ -239,9 +246,14 @@ impl Scheduler {
         if *crashes >= CRASHES_MAX {
             return self.give_up(placement.call, FaultKind::Other, &why);
         }
+        let has_one_left = *crashes + 1 == CRASHES_MAX;
         call.note_setback(&why, "");
         log_retry(call, &why);
-        self.make_ready(placement.call, placement.step);
+        if has_one_left {
+            self.retry_after(placement.call, PAUSE_BEFORE_LAST_CRASH);
+        } else {
+            self.make_ready(placement.call, placement.step);
+        }
     }
 
     fn give_up(&mut self, number: CallNumber, kind: FaultKind, why: &str) {
