@@ -237,7 +237,8 @@ class AsyncFuture(FutureBase):
 
     async def cancel(self, timeout: Optional[float] = None) -> bool:
         """Cancel the call. False if it is too late."""
-        return await self._client.cancel(self.id, timeout=timeout)
+        steps = self._client._operations.cancel_future(self.id, timeout)
+        return await self._client._transport.run(steps)
 
 
 class AsyncFunction:

@@ -228,7 +228,7 @@ class Future(FutureBase):
 
     def cancel(self, timeout: Optional[float] = None) -> bool:
         """Cancel the call. False if it is too late."""
-        return self._client.cancel(self.id, timeout=timeout)
+        return self._client._transport.run(self._client._operations.cancel_future(self.id, timeout))
 
 
 class Function:

@@ -155,6 +155,14 @@ class Operations:
             raise errors.OutcomeUnknown(subject + reply.text)
         return False
 
+    def cancel_future(self, call_id: str, timeout: Timeout) -> Steps[bool]:
+        try:
+            return (yield from self.cancel(call_id, timeout))
+        except errors.NotFound:
+            # A scheduler forgets the calls that have ended, but the store has their futures.
+            result = yield from self.wait(call_id, timeout)
+        return bool(result.fault.kind == messages.CANCELLED)
+
     def _search(self, name: str, subject: str, limit: Limit) -> Steps[Dict[Address, Any]]:
         """Ask each scheduler that responds for the calls with a name. Each knows only its own."""
         command = Command(calls=checked_text("the name of a call", name))

@@ -207,6 +207,8 @@ def test_a_confirmed_cancellation_outlives_its_scheduler(cluster, client, tmp_pa
     with pytest.raises(Cancelled):
         client.future(order.future).get()
     assert (order.commits(client), len(order.runs())) == ([], 1)
+    cluster.restart_scheduler()
+    assert [client.future(one.future).cancel() for one in (order, other)] == [True, False]
 
 
 @pytest.mark.parametrize("cluster", [sites.redis, sites.postgres], indirect=True)
