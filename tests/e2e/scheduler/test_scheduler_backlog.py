@@ -125,7 +125,9 @@ def test_a_restored_store_runs_the_calls_that_were_waiting(tmp_path):
             backlog = [Order(tmp_path, has_id=number % 2 == 1).submit(client) for number in range(10)]
             # The scheduler shows meanwhile that it is alive, which must not count as a change.
             command = [BINARY, "export", "--known-keys-only", *cluster.store_options]
-            export = subprocess.check_output(command)
+            # On a busy machine, another commit can come late, and the command then asks to be repeated.
+            tries = (subprocess.run(command, stdout=subprocess.PIPE, check=False) for _ in range(3))
+            export = next(ended.stdout for ended in tries if ended.returncode == 0)
     with running(functools.partial(restored_from, export), nodes=1) as cluster:
         client = cluster.own_client()
         for order in [*holders, *backlog, ended]:
