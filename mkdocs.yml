@@ -14,7 +14,8 @@ nav:
       - Guarantees: docs/guarantees.md
       - Install: docs/install.md
   - Cloudburst:
-      - Your first DAG: docs/cloudburst.md
+      - Your first application: docs/cloudburst.md
+      - Move an existing Cloudburst: docs/cloudburst/move.md
       - Write functions: docs/cloudburst/functions.md
       - Call DAGs from Python: docs/cloudburst/client.md
       - Test your DAGs: docs/cloudburst/testing.md

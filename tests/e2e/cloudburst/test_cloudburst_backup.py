@@ -10,8 +10,8 @@ import cloudburst_stores
 from anna import Server, ours
 from cloudburst_cluster import Installation, checkout
 from cloudburst_machine import Deployment
+from cloudburst_tutorial import as_one_program
 from daemon import BINARY
-from pages import blocks_of
 
 pytestmark = [ours, cloudburst_stores.in_one_run]
 
@@ -54,11 +54,8 @@ assert connection.call_dag("reporting", {}).get() == ["ann", "bob", "eve", "blue
 
 
 def back_up(old, backup):
-    (tutorial,) = (
-        block for block in blocks_of("docs/cloudburst.md") if block.text.startswith("# sell.py")
-    )
     with old.running():
-        assert old.client(tutorial.text + CONNECT + BEFORE).split() == [b"12", b"0", b"360"]
+        assert old.client(as_one_program() + CONNECT + BEFORE) == b"version 1\n12 shipped, revenue 360\n"
         old.run([BINARY, "backup", "--known-keys-only", *old.store, backup])
 
 

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 import cloudburst_stores
+import cloudburst_tutorial
 from cloudburst_cluster import Installation, checkout
 from daemon import BINARY
 from local_cluster import column
-from pages import blocks_of
 from test_cloudburst_up import CONNECT, Cluster
 
 pytestmark = [pytest.mark.own_network, cloudburst_stores.in_one_run]
@@ -30,6 +30,12 @@ print([connection.call_dag("count", {}) for _ in range(300)] and "submitted")
 CONTINUE = """
 connection.call_dag("count", {}).get()
 print(connection.get_object("visits"))
+"""
+LAST_LAMP = """
+connection.put_object("lamps", 1)
+print(connection.call_dag("sell", {"charge": [30]}).get())
+print(connection.call_dag("sell", {"charge": [30]}).get()[0].split()[0])
+print(connection.get_object("revenue"))
 """
 
 
@@ -76,13 +82,11 @@ def test_stop_finishes_the_calls_and_up_continues_with_their_data(cluster, store
 @pytest.mark.parametrize("kind", cloudburst_stores.OTHERS)
 def test_the_tutorial_runs_on_a_store_of_the_user_which_keeps_its_data(cluster, url_of, kind):
     server, cluster.environment["AFT_CLUSTER_STORE"] = url_of(kind)
-    sell, count, visit, last_lamp = (
-        one.text for one in blocks_of("docs/cloudburst.md") if one.text.startswith("# ")
-    )
+    sell, crash = cloudburst_tutorial.as_one_program(), cloudburst_tutorial.file("scripts/crash.py")
     shown = str(cluster.up(3))
-    assert cluster.output_of(sell) == ["12", "0", "360"]
-    assert cluster.output_of(last_lamp)[:2] == ["shipped", "ERROR:"]
-    assert cluster.output_of(count) == ["True", "300"]
+    assert cluster.output_of(sell) == ["version", "1", "12", "shipped,", "revenue", "360"]
+    assert cluster.output_of(CONNECT + LAST_LAMP) == ["shipped", "ERROR:", "390"]
+    assert cluster.output_of(crash) == ["300", "shipped,", "revenue", "9000"]
 
     for command in (["status"], ["env"], ["up", "--help"]):
         shown += cluster.run(BINARY, "cluster", *command).stdout
@@ -99,7 +103,7 @@ def test_the_tutorial_runs_on_a_store_of_the_user_which_keeps_its_data(cluster, 
     cluster.state("down")
     assert (cluster.processes(), cluster.directory.exists()) == ([], False)
     cluster.up(1)
-    assert cluster.output_of(visit) == ["301"]
+    assert cluster.output_of(CONNECT + LAST_LAMP) == ["shipped", "ERROR:", "9030"]
 
 
 def test_two_prefixes_keep_two_applications_apart(cluster, url_of):
