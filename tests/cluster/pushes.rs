@@ -15,6 +15,10 @@ fn on_anna() -> Cluster {
     Cluster::with(2, NodeConfig { plain_keys: true, ..NodeConfig::default() })
 }
 
+fn with_cluster_key() -> Cluster {
+    Cluster::with(2, NodeConfig { has_keyed_peers: true, ..NodeConfig::default() })
+}
+
 /// The batch has the third commit of `b`, which does not fit, and leaves out the second one, which the token names.
 #[test]
 fn a_cumulative_token_shows_a_commit_that_gossip_has_left_out() {
@@ -32,7 +36,10 @@ fn a_cumulative_token_shows_a_commit_that_gossip_has_left_out() {
 
 #[test]
 fn a_node_that_has_waited_gets_the_next_commits_with_their_values() {
-    let mut cluster = on_anna();
+    [on_anna(), with_cluster_key()].into_iter().for_each(wait_and_get_the_next_commits);
+}
+
+fn wait_and_get_the_next_commits(mut cluster: Cluster) {
     cluster.write(0, &[("k", "1")]);
     cluster.settle();
     assert_eq!(cluster.read(1, "k"), some("1"));
@@ -103,8 +110,9 @@ fn each_member_gets_a_value_once_whether_it_has_asked_or_not() {
 }
 
 #[test]
-fn one_request_earns_a_bounded_number_of_pushes_and_only_on_anna() {
-    for (mut cluster, expected) in [(on_anna(), 64), (Cluster::new(2), 0)] {
+fn one_request_earns_a_bounded_number_of_pushes_and_only_on_anna_or_with_a_key() {
+    for (mut cluster, expected) in [(on_anna(), 64), (with_cluster_key(), 64), (Cluster::new(2), 0)]
+    {
         cluster.settle();
         let after = cumulative(cluster.write(0, &[("k", "0")]));
         cluster.begin_after(1, after).expect("a start");

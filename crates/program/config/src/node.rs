@@ -42,6 +42,7 @@ pub fn node_config(config: &Config, store: &dyn Storage, seed: u64) -> NodeConfi
         shares_store: store.profile().is_shared,
         is_ephemeral,
         plain_keys: store.profile().has_plain_keys,
+        has_keyed_peers: config.cluster.cluster_key.is_some() && !config.cluster.plain_peers,
         request_timeout: GIVEN_UP_AFTER,
         guards: guards(config, store),
         chains_commits: store.profile().chains_commits,

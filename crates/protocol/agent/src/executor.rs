@@ -49,6 +49,12 @@ pub(crate) struct Current {
     pub(crate) start_at: Duration,
 }
 
+impl Current {
+    pub(crate) fn new(order: OrderId, task: Task, now: Duration) -> Self {
+        Self { task, order, holder: None, since: now, start_at: now }
+    }
+}
+
 pub(crate) struct Executor<R> {
     /// The number of the main process.
     pub(crate) id: u64,

@@ -14,8 +14,8 @@
 //! - `executor` has the state of one executor. `processes` admits and removes its main process and its workers, `tasks` answers
 //!   their request `next`, and `needs` frees the code that no scheduler needs.
 //! - `accesses` takes the requests of running functions. It passes them to `runs`, to `outside` or to `mail`.
-//! - `runs` leads one run from its order to its end. `transaction` makes its requests to the door, and `polling` follows the keys
-//!   that it has missed.
+//! - `runs` leads one run from its order to its end. `sequence` has its functions, `transaction` makes its requests to the door,
+//!   and `polling` follows the keys that it has missed.
 //! - `schedulers` has the schedulers and what they have said, and tells them the status.
 
 mod accesses;
@@ -29,6 +29,7 @@ mod premises;
 mod processes;
 mod runs;
 mod schedulers;
+mod sequence;
 mod tasks;
 #[cfg(test)]
 mod tests;

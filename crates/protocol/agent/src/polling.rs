@@ -26,7 +26,7 @@ impl AskedKey {
     }
 }
 
-/// The misses of one run.
+/// The misses of one function.
 #[derive(Default)]
 pub(crate) struct Polling {
     /// How often each key was missing, by its digest. The door limits the keys that a transaction reads.
@@ -43,6 +43,11 @@ pub(crate) struct Polling {
 impl Polling {
     pub(crate) fn new(run: &Run) -> Self {
         Self { has_waited: run.has_waited, began_ns: run.began_ns, ..Self::default() }
+    }
+
+    /// The next function has not missed what an earlier one has.
+    pub(crate) fn begin_function(&mut self) {
+        *self = Self { has_waited: self.has_waited, began_ns: self.began_ns, ..Self::default() };
     }
 
     pub(crate) fn has_missed(&self, digest: u64) -> bool {

@@ -1,4 +1,4 @@
-//! Leads one run of a function from its order to its end.
+//! Leads one run from its order to its end.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -17,6 +17,7 @@ use prost::Message;
 use crate::accesses::AccessId;
 use crate::agent::{Agent, Asker, OrderId};
 use crate::premises;
+use crate::sequence::{Sequence, micros_of};
 use crate::transaction::{Reads, Transaction, Writes, abort_of, steps_of};
 
 /// How long an attempt waits for the order to commit. Until then, it keeps a question for its outcome from being answered.
@@ -40,6 +41,8 @@ enum Operation {
     Look(String),
     /// Begins the attempt of a conclusion, or keeps that of a long function from expiring.
     Renew,
+    /// Takes the last writes of a function whose successor is in the same run.
+    Pass(Writes),
     /// `finished` has what the executor has reported.
     Finish {
         writes: Writes,
@@ -61,6 +64,7 @@ enum Phase {
 
 pub(crate) struct Run {
     executor: u64,
+    pub(crate) sequence: Sequence,
     transaction: Transaction,
     phase: Phase,
     /// The door has the first of these. One at a time, because the first response names the attempt.
@@ -68,14 +72,15 @@ pub(crate) struct Run {
     /// When the run began, or had its last response.
     active_at: Duration,
     has_side_effects: bool,
-    /// For how long the executor has had the task. Zero until it has reported.
+    /// For how long the executor has had the last task. Zero until it has reported.
     took: Duration,
 }
 
 impl Run {
-    fn new(ordered: aft_calls::Run, now: Duration) -> Self {
+    fn new(ordered: aft_calls::Run, sequence: Sequence, now: Duration) -> Self {
         Self {
             executor: ordered.executor,
+            sequence,
             transaction: Transaction::new(ordered),
             phase: Phase::Working,
             operations: VecDeque::new(),
@@ -102,6 +107,8 @@ impl Run {
                     ..Default::default()
                 })
             }
+            Operation::Pass(writes) => (!writes.is_empty())
+                .then(|| transaction.access(std::mem::take(writes), Reads::default())),
             Operation::Finish { writes, .. } => transaction.finish(std::mem::take(writes)),
             Operation::Verify(premise) => Some(premises::request_for(premise)),
             Operation::Commit(order) => Some(transaction.commit(order.take()?)),
@@ -114,7 +121,8 @@ impl Run {
             written: self.transaction.written.iter().copied().collect(),
             added: self.transaction.added.iter().copied().collect(),
             has_side_effects: self.has_side_effects,
-            took_us: u64::try_from(self.took.as_micros()).unwrap_or(u64::MAX),
+            passed_us: self.sequence.passed_us(),
+            took_us: micros_of(self.took),
             ending: Some(ending),
         }
     }
@@ -125,9 +133,9 @@ impl<R> Agent<R> {
         if self.runs.contains_key(&order) {
             return;
         }
-        let task = ordered.task.take().unwrap_or_default();
+        let (sequence, task) = Sequence::of(std::mem::take(&mut ordered.tasks));
         let executor = ordered.executor;
-        let run = Run::new(ordered, self.now);
+        let run = Run::new(ordered, sequence, self.now);
         let is_join = run.transaction.is_join();
         self.runs.insert(order, run);
         self.check_soon();
@@ -163,9 +171,32 @@ impl<R> Agent<R> {
         }
     }
 
+    /// Starts the next function of a run with the results in a report. Gives the report back if the run ends with it.
+    pub(crate) fn pass_on(
+        &mut self,
+        order: OrderId,
+        mut report: Report,
+        took: Duration,
+    ) -> Option<Report> {
+        let run = self.runs.get_mut(&order)?;
+        let Some(report::Ending::Returned(results)) = &mut report.ending else {
+            return Some(report);
+        };
+        let Some(task) = run.sequence.pass(results, took) else { return Some(report) };
+        let executor = run.executor;
+        self.begin_task(executor, order, task);
+        // The accesses of the next function queue behind these writes.
+        let writes = Writes { changes: report.changes, merges: report.merges };
+        self.operate(order, Operation::Pass(writes));
+        None
+    }
+
     pub(crate) fn take_report(&mut self, order: OrderId, report: Report, took: Duration) {
         let Some(run) = self.runs.get_mut(&order) else { return };
         run.took = took;
+        if run.sequence.has_tasks_ahead() {
+            run.transaction.end_early();
+        }
         let Report { changes, merges, has_merged_output, ending } = report;
         let finished = match finished_or_ending(ending) {
             ControlFlow::Continue(finished) => Finished { has_merged_output, ..finished },
@@ -203,7 +234,7 @@ impl<R> Agent<R> {
             isolation: Some(Isolation::ReadAtomic.into()),
             ..aft_calls::Run::default()
         };
-        self.runs.insert(order, Run::new(ordered, self.now));
+        self.runs.insert(order, Run::new(ordered, Sequence::default(), self.now));
         self.operate(order, Operation::Renew);
         self.begin_commit(order, conclusion.commit.unwrap_or_default());
     }
@@ -295,6 +326,7 @@ impl<R> Agent<R> {
                 let is_found = entries.any(|entry| entry.value.is_some());
                 run.transaction.polling.found_outside = is_found.then(|| key_digest(&key));
             }
+            Some(Operation::Pass(_)) => run.transaction.polling.begin_function(),
             Some(Operation::Finish { finished, .. }) => {
                 self.finish(order, Finished { token: response.next_token, ..finished })
             }

@@ -5,7 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use aft_calls::{
-    Commit, ExecutorStatus, Needs, PROTOCOL, Reservation, SCHEDULER_PORT, Status, to_scheduler,
+    Commit, ExecutorStatus, Needs, PROTOCOL, Position, Reservation, SCHEDULER_PORT, Status,
+    to_scheduler,
 };
 use aft_core::abbreviated;
 use bytes::Bytes;
@@ -206,6 +207,13 @@ impl<R> Agent<R> {
             Asker::Run(_) | Asker::Outside(_) => None,
         });
         let orders = self.runs.keys().chain(asked).filter(|order| order.scheduler == scheduler);
+        let own_runs = self.runs.iter().filter(|(order, _)| order.scheduler == scheduler);
+        let positions = own_runs
+            .map(|(order, run)| Position {
+                order: order.number,
+                passed_us: run.sequence.passed_us(),
+            })
+            .filter(|position| !position.passed_us.is_empty());
         let mut named = self.executors.values().flat_map(|executor| &executor.schedulers);
         let code = self.schedulers.known.get(&scheduler).and_then(|known| known.code.as_ref());
         Status {
@@ -213,6 +221,7 @@ impl<R> Agent<R> {
             scheduler,
             executors: executors.collect(),
             orders: orders.map(|order| order.number).collect(),
+            positions: positions.collect(),
             is_ready: self.is_ready,
             has_other_schedulers: named.any(|number| *number != scheduler),
             protocol: PROTOCOL,

@@ -45,14 +45,17 @@ impl<R> Agent<R> {
         if let Some((route, keep)) = executor.keep_for(sender) {
             self.reply(route, keep);
         }
+        let ended = reported.and_then(|Current { order, since, .. }| {
+            self.senders.forget_tasks_of(id);
+            let took = self.now.saturating_sub(since);
+            Some((order, self.pass_on(order, next.report.unwrap_or_default(), took)?, took))
+        });
         // The scheduler hears that the executor is free before it places the call's next function.
         self.note_business(id);
         // The executor gets its next task first, so that it works while the door seals.
         self.deliver(id);
-        if let Some(reported) = reported {
-            self.senders.forget_tasks_of(id);
-            let took = self.now.saturating_sub(reported.since);
-            self.take_report(reported.order, next.report.unwrap_or_default(), took);
+        if let Some((order, report, took)) = ended {
+            self.take_report(order, report, took);
         }
     }
 
@@ -88,6 +91,14 @@ impl<R> Agent<R> {
         }
     }
 
+    /// Lets the next task of a run pass those that are due. The executor has just ended the one before.
+    pub(crate) fn begin_task(&mut self, id: u64, order: OrderId, task: Task) {
+        if let Some(executor) = self.executors.get_mut(&id) {
+            executor.current = Some(Current::new(order, task, self.now));
+            self.deliver(id);
+        }
+    }
+
     /// Gives the task whose turn it is to its process, or has that process started.
     pub(crate) fn deliver(&mut self, id: u64) {
         let now = self.now;
@@ -97,8 +108,7 @@ impl<R> Agent<R> {
         if executor.current.is_none()
             && let Some((order, task)) = executor.due.pop_front()
         {
-            executor.current =
-                Some(Current { task, order, holder: None, since: now, start_at: now });
+            executor.current = Some(Current::new(order, task, now));
         }
         let Some(current) = executor.current.as_ref().filter(|current| current.holder.is_none())
         else {

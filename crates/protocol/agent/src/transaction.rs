@@ -33,7 +33,7 @@ pub(crate) struct Reads {
 }
 
 pub(crate) struct Transaction {
-    /// The order, without its task.
+    /// The order, without its tasks.
     run: Run,
     /// Only the prologue has one.
     pub(crate) fingerprint: Bytes,
@@ -111,7 +111,12 @@ impl Transaction {
         is_hidden
     }
 
-    /// The request that follows the function. `None` if the door has nothing to do.
+    /// Lets the transaction go on in a token, because the run ends before its last function.
+    pub(crate) fn end_early(&mut self) {
+        self.run.set_handover(Handover::SealIfUsed);
+    }
+
+    /// The request that follows the last function. `None` if the door has nothing to do.
     pub(crate) fn finish(&mut self, writes: Writes) -> Option<TransactRequest> {
         let is_used = self.has_attempt() || !writes.is_empty();
         let has_written = !self.written.is_empty() || !self.added.is_empty() || !writes.is_empty();

@@ -36,6 +36,8 @@ pub struct NodeConfig {
     pub node_tag: u64,
     /// Whether other programs read and write user keys in the store under their plain names.
     pub plain_keys: bool,
+    /// Whether each message of another node has proved the cluster key.
+    pub has_keyed_peers: bool,
     /// What the store can check when it decides a commit.
     pub guards: GuardSupport,
     /// Whether updates of one key may go to the store without waiting for each other.
@@ -239,6 +241,7 @@ impl Default for NodeConfig {
             gossip_recent_max: 100_000,
             node_tag: 0,
             plain_keys: false,
+            has_keyed_peers: false,
             guards: GuardSupport::Nothing("the store only keeps commits"),
             chains_commits: false,
             checks_latest: false,

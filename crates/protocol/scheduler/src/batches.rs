@@ -46,7 +46,7 @@ impl Scheduler {
                 attempt.steps[step] = Progress::Batched(id.number);
             }
         }
-        let run = Run { executor: executor.executor, task: Some(task), ..Run::default() };
+        let run = Run { executor: executor.executor, tasks: vec![task], ..Run::default() };
         let work = Work::Batch(Members { executor, step, calls });
         self.order(id, work, 0, to_sidecar::Message::Run(run));
         true

@@ -182,6 +182,11 @@ impl Call {
         !self.is_direct() && self.continuation.is_none()
     }
 
+    /// The step of a run after a number of its tasks have passed their results on.
+    pub(crate) fn step_after(&self, first: usize, passed: usize) -> usize {
+        self.dag.sequence_from(self.plan(), first).take(passed + 1).last().unwrap_or(first)
+    }
+
     pub(crate) fn plan(&self) -> &Plan {
         self.dag.plan(self.retries.is_sequential)
     }

@@ -16,6 +16,8 @@ use crate::views::{Availability, ExecutorView};
 /// A sidecar that has missed three statuses gets no further work.
 const SILENT_AFTER: Duration = Duration::from_millis(1_500);
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
+/// Errands leave a sidecar that has committed no call for this time, while others have.
+const ERRANDS_STAY_FOR: Duration = Duration::from_secs(1);
 /// One run works and one waits at the sidecar, so that the executor is not idle while messages travel.
 const RUNS_PER_EXECUTOR: usize = 2;
 /// The scheduler then forgets what an executor has, and sends its code once more.
@@ -82,6 +84,8 @@ pub(crate) struct Cluster {
     had_executors_at: Duration,
     /// Errands go to the first usable sidecar from this number on, because each further one that commits costs a session token.
     errands_from: u64,
+    /// Until then, that sidecar counts as one that commits calls.
+    errands_stay_until: Duration,
     last_run: u64,
     /// By the executors' own numbers, which outlast a restart of their sidecar.
     draining: BTreeSet<u64>,
@@ -93,6 +97,7 @@ impl Cluster {
             sidecars: BTreeMap::new(),
             had_executors_at: now,
             errands_from: 0,
+            errands_stay_until: now,
             last_run: 0,
             draining: BTreeSet::new(),
         }
@@ -306,6 +311,14 @@ impl Cluster {
             (!sidecar.is_ready, id.wrapping_sub(self.errands_from))
         };
         self.reporting().min_by_key(rank).map(|(id, _)| *id)
+    }
+
+    /// Draws the errands to a sidecar that commits calls, which then need not wait for the commits of another one.
+    pub(crate) fn note_commit(&mut self, now: Duration, sidecar: u64) {
+        if sidecar == self.errands_from || now >= self.errands_stay_until {
+            self.errands_from = sidecar;
+            self.errands_stay_until = now + ERRANDS_STAY_FOR;
+        }
     }
 
     /// Lets the next errands try another sidecar.

@@ -86,7 +86,10 @@ impl Scheduler {
         self.note_replay(number, &response);
         match response.error {
             None if response.replayed => self.replay(number, response.result.unwrap_or_default()),
-            None => self.answer_with_own_result(number, response.timestamp_ns),
+            None => {
+                self.cluster.note_commit(self.now, sidecar);
+                self.answer_with_own_result(number, response.timestamp_ns)
+            }
             Some(failure) if failure.reason == BROKEN_PREMISE => self.reload(number),
             // These codes say that nothing took effect.
             Some(failure) if failure.error_code().is_retryable() => {

@@ -149,6 +149,19 @@ impl Dag {
         is_batching && !is_conditional && self.parallel.predecessors[step].len() == 1
     }
 
+    /// A step, and those that can follow it in one run: each is the only successor of the one before, and has no other input.
+    pub(crate) fn sequence_from(&self, plan: &Plan, first: usize) -> impl Iterator<Item = usize> {
+        std::iter::successors(Some(first), |&step| {
+            let [next] = plan.successors[step][..] else { return None };
+            let Step { inputs, is_batching, .. } = &self.steps[next];
+            let is_pair = inputs[..] == [step]
+                && plan.predecessors[next].len() == 1
+                && self.steps[step].consumers == 1;
+            // Only the scheduler can fill a batch, and choose among conditional branches.
+            (is_pair && !is_batching && !self.has_conditions).then_some(next)
+        })
+    }
+
     pub(crate) fn plan(&self, is_sequential: bool) -> &Plan {
         if is_sequential { &self.sequential } else { &self.parallel }
     }
@@ -279,6 +292,16 @@ mod tests {
     fn a_join_gets_its_inputs_in_the_order_of_the_connections() {
         let dag = dag_of(3, &[(2, 3), (1, 3), (2, 3)]).unwrap();
         assert_eq!(dag.steps[3].inputs, [2, 1]);
+    }
+
+    #[test]
+    fn a_sequence_ends_at_a_fork_and_before_a_join() {
+        let dag = dag_of(7, &[(1, 2), (2, 3), (3, 4), (2, 5), (4, 6), (5, 6), (6, 7)]).unwrap();
+        for plan in [dag.plan(false), dag.plan(true)] {
+            let from = |first| dag.sequence_from(plan, first).collect::<Vec<_>>();
+            assert_eq!([from(PROLOGUE), from(5)], [[PROLOGUE], [5]]);
+            assert_eq!([from(1), from(3), from(6)], [[1, 2], [3, 4], [6, 7]]);
+        }
     }
 
     proptest! {

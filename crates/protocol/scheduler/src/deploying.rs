@@ -129,7 +129,7 @@ impl Scheduler {
         let Some(executor) = self.cluster.choose_executor(&wishes) else { return };
         let mut task = Task { only_loads: true, ..step.task() };
         self.cluster.attach_code(executor, &step.code, &mut task);
-        let run = Run { executor: executor.executor, task: Some(task), ..Run::default() };
+        let run = Run { executor: executor.executor, tasks: vec![task], ..Run::default() };
         let id: OrderId = self.orders.new_id(executor.sidecar);
         trial.order = Some(id.number);
         let losses = trial.losses;

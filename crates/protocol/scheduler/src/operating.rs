@@ -107,7 +107,7 @@ impl Scheduler {
         self.orders.at(executor.sidecar).find_map(|(order, work)| match work {
             Work::Run(placement) if placement.executor == executor => {
                 let call = self.calls.get(placement.call)?;
-                let run = self.run_in_progress(order, &call.dag.steps[placement.step].function)?;
+                let run = self.run_in_progress(order, call, placement.step)?.pop()?;
                 Some((run, call.id.clone()))
             }
             _ => None,

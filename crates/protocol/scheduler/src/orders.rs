@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// The patience doubles with each loss up to this many times, so that a slow transfer gets through.
 const DOUBLINGS_MAX: u32 = 5;
 
-/// One function on one executor.
+/// One function on one executor. In a run with several functions, it is the first one.
 #[derive(Clone, Copy)]
 pub(crate) struct Placement {
     pub(crate) call: CallNumber,
@@ -61,6 +61,8 @@ struct Order {
     sent_at: Duration,
     /// When the order was sent, or last named in a status.
     heard_at: Duration,
+    /// Of a run, as in the latest status.
+    passed_us: Vec<u64>,
 }
 
 pub(crate) struct Orders {
@@ -79,10 +81,24 @@ impl Orders {
         OrderId { sidecar, number: self.last_number }
     }
 
-    /// The executor of an open run, and when it was sent.
-    pub(crate) fn run_of(&self, number: u64) -> Option<(ExecutorId, Duration)> {
+    /// The executor of an open run, when it was sent, and the times of the functions that it has passed.
+    pub(crate) fn run_of(&self, number: u64) -> Option<(ExecutorId, Duration, &[u64])> {
         let order = self.open.get(&number)?;
-        Some((order.work.executor()?, order.sent_at))
+        Some((order.work.executor()?, order.sent_at, &order.passed_us))
+    }
+
+    fn note_status(&mut self, now: Duration, sidecar: u64, status: &mut Status) {
+        let is_own = |order: &&mut Order| order.sidecar == sidecar;
+        for number in &status.orders {
+            if let Some(order) = self.open.get_mut(number).filter(is_own) {
+                order.heard_at = now;
+            }
+        }
+        for position in status.positions.drain(..) {
+            if let Some(order) = self.open.get_mut(&position.order).filter(is_own) {
+                order.passed_us = position.passed_us;
+            }
+        }
     }
 
     /// The open orders of a sidecar, oldest first.
@@ -112,8 +128,8 @@ impl Scheduler {
             self.cluster.begin_run(executor);
         }
         let patience = PATIENCE * (1 << losses.min(DOUBLINGS_MAX));
-        let order =
-            Order { sidecar: id.sidecar, work, patience, sent_at: self.now, heard_at: self.now };
+        let (sent_at, heard_at, passed_us) = (self.now, self.now, Vec::new());
+        let order = Order { sidecar: id.sidecar, work, patience, sent_at, heard_at, passed_us };
         self.orders.open.insert(id.number, order);
         self.send(id, message);
     }
@@ -150,7 +166,7 @@ impl Scheduler {
         order.filter(|order| order.sidecar == id.sidecar).map(|order| &order.work)
     }
 
-    pub(crate) fn take_status(&mut self, sidecar: u64, link: Link, status: Status) {
+    pub(crate) fn take_status(&mut self, sidecar: u64, link: Link, mut status: Status) {
         if status.protocol != PROTOCOL {
             return tracing::warn!(
                 event = "scheduler.sidecar_refused",
@@ -163,13 +179,7 @@ impl Scheduler {
             self.has_peers = true;
             self.session.share();
         }
-        for number in &status.orders {
-            if let Some(order) = self.orders.open.get_mut(number)
-                && order.sidecar == sidecar
-            {
-                order.heard_at = self.now;
-            }
-        }
+        self.orders.note_status(self.now, sidecar, &mut status);
         if self.cluster.route_to(sidecar).is_none() {
             self.announcements.send_soon();
         }

@@ -238,9 +238,10 @@ impl Scheduler {
         }
     }
 
-    pub(crate) fn count_crash(&mut self, placement: Placement, function: &str) {
+    /// Repeats a run whose executor has died in the function of `step`.
+    pub(crate) fn count_crash(&mut self, placement: Placement, step: usize, function: &str) {
         let Some(call) = self.calls.get_mut(placement.call) else { return };
-        let crashes = call.retries.crashes.entry(placement.step).or_default();
+        let crashes = call.retries.crashes.entry(step).or_default();
         *crashes += 1;
         let why = format!("an executor has died in the function {:?}", abbreviated(function));
         if *crashes >= CRASHES_MAX {

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aft_calls::done::Ending;
-use aft_calls::{Done, Finished, LINK_BYTES_MAX, Run, to_sidecar};
+use aft_calls::{Done, Finished, LINK_BYTES_MAX, Run, Task, to_sidecar};
 use prost::Message;
 
 use crate::answering::Answer;
 use crate::attempt::{Attempt, Progress};
-use crate::call::{CallNumber, CallState};
+use crate::call::{Call, CallNumber, CallState};
 use crate::cluster::Wishes;
-use crate::dag::{Dag, PROLOGUE};
+use crate::dag::{Dag, PROLOGUE, Step};
 use crate::deploying::NO_GPU;
 use crate::line::Use;
 use crate::orders::{OrderId, Placement, Work};
@@ -20,6 +20,9 @@ use crate::views::CallError;
 
 /// A retry keeps its keys for this time more than twice its longest attempt.
 const RESERVATION_MARGIN: Duration = Duration::from_secs(1);
+/// The limits on the tasks that follow the first one of a run. If the run ends early, they have been sent in vain.
+const FOLLOWERS_MAX: usize = 15;
+const FOLLOWER_BYTES_MAX: usize = 1 << 20;
 
 /// A function whose inputs are ready. The order of the fields is that in which such functions get executors.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -133,9 +136,12 @@ impl Scheduler {
             ready.urgency = Urgency::Look;
         }
         let Some(call) = self.calls.get(ready.call) else { return };
-        let step = &call.dag.steps[ready.step];
+        self.ready.insert(self.kind_of(&call.dag.steps[ready.step]), ready);
+    }
+
+    fn kind_of(&self, step: &Step) -> Kind {
         let place = self.config.places.iter().position(|place| *place.function == *step.function);
-        self.ready.insert(Kind { place, needs_gpu: step.needs_gpu }, ready);
+        Kind { place, needs_gpu: step.needs_gpu }
     }
 
     pub(crate) fn dispatch_functions(&mut self) {
@@ -201,16 +207,17 @@ impl Scheduler {
     fn run_of(&mut self, placement: Placement) -> Option<Run> {
         let call = self.calls.get(placement.call)?;
         let CallState::Running(attempt) = &call.state else { return None };
-        let mut run = attempt.run_of(call, placement.step);
+        let (steps, tasks): (Vec<_>, _) =
+            self.tasks_of(call, attempt, placement).into_iter().unzip();
+        let mut run = attempt.run_of(call, placement.step, *steps.last()?);
         run.executor = placement.executor.executor;
+        run.tasks = tasks;
         // After a conflict, the branches keep to the same versions, or a frequent writer would part them again.
         if !run.branch.is_empty() && !call.retries.has_had_conflict() {
             run.began_ns = self.unix_ms(attempt.began_at).saturating_mul(1_000_000);
         }
-        let code = &call.dag.steps[placement.step].code;
-        self.cluster.attach_code(placement.executor, code, run.task.as_mut()?);
-        if self.config.prefers_locality {
-            self.locality.note(call.given_to(placement.step), placement.executor);
+        for step in steps.into_iter().filter(|_| self.config.prefers_locality) {
+            self.locality.note(call.given_to(step), placement.executor);
         }
         // A token takes what the call must see to the later functions.
         if run.tokens.is_empty() {
@@ -221,18 +228,49 @@ impl Scheduler {
         Some(run)
     }
 
-    pub(crate) fn end_run(&mut self, order: OrderId, placement: Placement, done: Done) {
-        self.note_run(placement, &done);
-        let Placement { call: number, step, executor } = placement;
+    /// The task of a step that is ready, and those of the next steps that suit the same executor.
+    fn tasks_of(&self, call: &Call, attempt: &Attempt, first: Placement) -> Vec<(usize, Task)> {
+        let steps = &call.dag.steps;
+        let task_of = |step: usize| {
+            let mut task = attempt.task_of(call, step);
+            self.cluster.attach_code(first.executor, &steps[step].code, &mut task);
+            // The functions of a DAG have one source.
+            task.source.take_if(|_| step != first.step);
+            (step, task)
+        };
+        let suits = |step: &usize| {
+            let preferred = self.locality.executor_for(call.given_to(*step));
+            self.kind_of(&steps[*step]) == self.kind_of(&steps[first.step])
+                && preferred.is_none_or(|preferred| preferred == first.executor)
+        };
+        let mut bytes = 0;
+        let fits = |(_, task): &(usize, Task)| {
+            bytes += task.encoded_len();
+            bytes <= FOLLOWER_BYTES_MAX
+        };
+        let later = call.dag.sequence_from(call.plan(), first.step).skip(1).take(FOLLOWERS_MAX);
+        let followers = later.take_while(suits).map(task_of).take_while(fits);
+        std::iter::once(task_of(first.step)).chain(followers).collect()
+    }
+
+    /// Takes the end of a run that has begun with `first`. Only a result saves its earlier functions from running again.
+    pub(crate) fn end_run(&mut self, order: OrderId, first: Placement, done: Done) {
+        self.note_run(first, &done);
+        let Placement { call: number, executor, .. } = first;
         let Some(call) = self.calls.get_mut(number) else { return };
         let dag = call.dag.clone();
+        let step = call.step_after(first.step, done.passed_us.len());
+        let placement = Placement { step, ..first };
         let Some(attempt) = call.attempt() else { return };
         attempt.keys.add(&done.read, Use::Reads);
         attempt.keys.add(&done.added, Use::Adds);
         attempt.keys.add(&done.written, Use::Writes);
         let function = &dag.steps[step].function;
         match done.ending {
-            Some(Ending::Finished(finished)) => self.finish_step(order, placement, finished),
+            Some(Ending::Finished(finished)) => {
+                self.finish_passed(first, step);
+                self.finish_step(order, placement, finished)
+            }
             Some(Ending::Raised(raised)) => {
                 self.reject(placement, Some(CallError::raised_in(function, raised)))
             }
@@ -249,15 +287,27 @@ impl Scheduler {
                 }
             }
             Some(Ending::Missing(keys)) => self.wait_for_keys(number, keys),
-            Some(Ending::Crashed(_)) => self.count_crash(placement, function),
+            Some(Ending::Crashed(_)) => self.count_crash(first, step, function),
             Some(Ending::LacksCode(_)) => {
                 self.cluster.note_lacking(executor, &dag.steps[step].code);
-                self.make_ready(number, step);
+                self.make_ready(number, first.step);
             }
             Some(Ending::Declined(_) | Ending::Batch(_) | Ending::NeedsStore(_)) | None => {
                 self.cluster.pass_over(executor);
-                self.make_ready(number, step);
+                self.make_ready(number, first.step);
             }
+        }
+    }
+
+    /// Notes the end of the steps of a run before `last`. Their results have stayed at the sidecar.
+    fn finish_passed(&mut self, first: Placement, last: usize) {
+        let Some(call) = self.calls.get_mut(first.call) else { return };
+        let dag = call.dag.clone();
+        let plan = dag.plan(call.retries.is_sequential);
+        let Some(attempt) = call.attempt() else { return };
+        for step in dag.sequence_from(plan, first.step).take_while(|step| *step != last) {
+            self.cluster.note_loaded(first.executor, &dag.steps[step].code);
+            attempt.finish((&dag, plan), step, Vec::new(), String::new());
         }
     }
 

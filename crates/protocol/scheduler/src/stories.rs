@@ -1,7 +1,6 @@
 //! Notes what happens to each call, and describes calls to operators.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use aft_calls::Done;
@@ -9,6 +8,7 @@ use aft_core::abbreviated;
 
 use crate::attempt::{Attempt, Progress};
 use crate::call::{Call, CallNumber, CallState};
+use crate::cluster::ExecutorId;
 use crate::orders::Placement;
 use crate::scheduler::Scheduler;
 use crate::views::{AttemptStory, Fate, RunStory, Story, Subject, SubjectView, VersionView};
@@ -22,6 +22,14 @@ const TEXT_CHARACTERS_MAX: usize = 300;
 fn shortened(text: &str) -> String {
     let end = text.char_indices().nth(TEXT_CHARACTERS_MAX).map_or(text.len(), |(end, _)| end);
     text[..end].to_owned()
+}
+
+fn total_of(times_us: &[u64]) -> Duration {
+    times_us
+        .iter()
+        .copied()
+        .map(Duration::from_micros)
+        .fold(Duration::ZERO, Duration::saturating_add)
 }
 
 impl Call {
@@ -135,35 +143,62 @@ impl Scheduler {
             CallState::Running(attempt) => self.runs_in_progress(call, attempt),
             _ => Vec::new(),
         };
+        let oldest = running.iter().filter_map(|run| run.last()).min_by_key(|run| run.began_at);
         let state = Fate::Unfinished {
             is_running: call.state.is_active(),
             may_commit: call.may_commit(),
-            doing: self.doing(number, &call.state, running.first()),
+            doing: self.doing(number, &call.state, oldest),
         };
         if let Some(latest) = attempts.last_mut() {
-            latest.runs.extend(running);
+            latest.runs.extend(running.into_iter().flatten().take(RUNS_MAX));
         }
         Some(call.story(attempts, state))
     }
 
-    fn runs_in_progress(&self, call: &Call, attempt: &Attempt) -> Vec<RunStory> {
+    /// The functions of each open run, the oldest run first.
+    fn runs_in_progress(&self, call: &Call, attempt: &Attempt) -> Vec<Vec<RunStory>> {
         let run = |(step, progress): (usize, &Progress)| match progress {
             Progress::Sent(order) | Progress::Batched(order) => {
-                self.run_in_progress(*order, &call.dag.steps[step].function)
+                self.run_in_progress(*order, call, step)
             }
             _ => None,
         };
         let mut runs: Vec<_> = attempt.steps.iter().enumerate().filter_map(run).collect();
-        runs.sort_by_key(|run| run.began_at);
-        runs.truncate(RUNS_MAX);
+        runs.sort_by_key(|run| run.first().map(|first| first.began_at));
         runs
     }
 
-    /// `None` for a prologue or an epilogue.
-    pub(crate) fn run_in_progress(&self, order: u64, function: &Arc<str>) -> Option<RunStory> {
-        let (executor, began_at) = self.orders.run_of(order).filter(|_| !function.is_empty())?;
+    /// The functions of an open run, up to the one that is running.
+    pub(crate) fn run_in_progress(
+        &self,
+        order: u64,
+        call: &Call,
+        first: usize,
+    ) -> Option<Vec<RunStory>> {
+        let (executor, sent_at, passed_us) = self.orders.run_of(order)?;
+        let took = (self.now - sent_at).saturating_sub(total_of(passed_us));
+        Some(self.functions_of_run(call, (first, executor), sent_at, passed_us, took).collect())
+    }
+
+    /// The functions that a run has passed, and the next one. A prologue and an epilogue are none.
+    fn functions_of_run(
+        &self,
+        call: &Call,
+        (first, executor): (usize, ExecutorId),
+        mut next_at: Duration,
+        passed_us: &[u64],
+        took: Duration,
+    ) -> impl Iterator<Item = RunStory> {
         let executor = self.cluster.name_of(executor);
-        Some(RunStory { function: function.clone(), executor, began_at, took: self.now - began_at })
+        let times = passed_us.iter().copied().map(Duration::from_micros).chain([took]);
+        let steps = call.dag.sequence_from(call.plan(), first).zip(times);
+        let stories = steps.map(move |(step, took)| {
+            let began_at = next_at;
+            next_at = next_at.saturating_add(took);
+            let function = call.dag.steps[step].function.clone();
+            RunStory { function, executor: executor.clone(), began_at, took }
+        });
+        stories.filter(|story| !story.function.is_empty())
     }
 
     fn doing(
@@ -197,19 +232,18 @@ impl Scheduler {
 
     /// Notes a run that has ended.
     pub(crate) fn note_run(&mut self, placement: Placement, done: &Done) {
+        let Some(call) = self.calls.get(placement.call) else { return };
+        let took = Duration::from_micros(done.took_us);
+        let began_at = self.now.saturating_sub(took).saturating_sub(total_of(&done.passed_us));
+        let began_at =
+            began_at.max(call.attempts.last().map_or(began_at, |latest| latest.began_at));
+        let first = (placement.step, placement.executor);
+        let functions = self.functions_of_run(call, first, began_at, &done.passed_us, took);
+        let have_run: Vec<_> = functions.filter(|story| !story.took.is_zero()).collect();
         let Some(call) = self.calls.get_mut(placement.call) else { return };
         call.retries.has_side_effects |= done.has_side_effects;
-        let function = &call.dag.steps[placement.step].function;
-        let has_run = !function.is_empty() && done.took_us > 0;
-        let latest = call.attempts.last_mut().filter(|attempt| attempt.runs.len() < RUNS_MAX);
-        if let Some(attempt) = latest.filter(|_| has_run) {
-            let took = Duration::from_micros(done.took_us);
-            attempt.runs.push(RunStory {
-                function: function.clone(),
-                executor: self.cluster.name_of(placement.executor),
-                began_at: self.now.saturating_sub(took).max(attempt.began_at),
-                took,
-            });
+        if let Some(attempt) = call.attempts.last_mut() {
+            attempt.runs.extend(have_run.into_iter().take(RUNS_MAX - attempt.runs.len()));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Makes the order with which a sidecar runs one step of an attempt.
+//! Makes the order with which a sidecar runs consecutive steps of an attempt.
 
 use aft_calls::{Handover, Run, Task};
 
@@ -10,29 +10,28 @@ use crate::dag::{Dag, PROLOGUE};
 const NAME_CHARACTERS_MAX: usize = 45;
 
 impl Attempt {
-    /// The order for a step, without its code, its executor and the session.
-    pub(crate) fn run_of(&self, call: &Call, step: usize) -> Run {
+    /// The order for the steps from `first` to `last`, without its tasks, its executor and the session.
+    pub(crate) fn run_of(&self, call: &Call, first: usize, last: usize) -> Run {
         let dag = &call.dag;
         let plan = call.plan();
-        let tokens = self.tokens_for(dag, plan, step);
-        let is_last = step == dag.last;
-        let follows_all = is_last || step == dag.last_sink();
+        let tokens = self.tokens_for(dag, plan, first);
+        let is_last = last == dag.last;
+        let follows_all = is_last || last == dag.last_sink();
         let is_branch = plan.has_branches && !follows_all && !tokens.is_empty();
         let handover = if is_last && (call.stores_result() || self.keys.has_writes()) {
             Handover::Hold
         } else if is_last {
             Handover::HoldIfWritten
-        } else if tokens.is_empty() && (step == PROLOGUE || plan.has_branches) {
+        } else if tokens.is_empty() && (first == PROLOGUE || plan.has_branches) {
             Handover::Seal
         } else {
             Handover::SealIfUsed
         };
         Run {
-            task: Some(self.task_of(call, step)),
             tokens: tokens.iter().map(|token| token.to_string()).collect(),
             id: call.transaction_id().unwrap_or_default(),
             is_generated: call.once.is_none() && call.record.is_some(),
-            branch: if is_branch { branch_name(dag, step) } else { String::new() },
+            branch: if is_branch { branch_name(dag, first) } else { String::new() },
             handover: handover.into(),
             token_chars_max: plan.token_chars_max,
             isolation: dag.isolation,
@@ -41,7 +40,8 @@ impl Attempt {
         }
     }
 
-    fn task_of(&self, call: &Call, number: usize) -> Task {
+    /// The task of a step, without its code. It lacks the results of a step that runs before it in the same run.
+    pub(crate) fn task_of(&self, call: &Call, number: usize) -> Task {
         if number == PROLOGUE {
             let call_arguments = call.once.as_ref().map(|_| call.arguments.clone());
             return Task { call_arguments: call_arguments.unwrap_or_default(), ..Task::default() };

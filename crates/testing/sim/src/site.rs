@@ -237,6 +237,7 @@ impl World<'_> {
             clock_bound: CLOCK_BOUND,
             plain_keys: store
                 .map_or(self.faults.has_plain_keys, |store| store.profile().has_plain_keys),
+            has_keyed_peers: self.faults.forge == 0.0,
             guards: profile.guards,
             chains_commits: profile.chains_commits,
             checks_latest: profile.checks_latest,

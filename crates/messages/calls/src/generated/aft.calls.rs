@@ -645,13 +645,14 @@ pub struct Reservation {
     #[prost(fixed64, repeated, tag = "2")]
     pub keys: ::prost::alloc::vec::Vec<u64>,
 }
-/// Runs a function in the transaction of its call. The sidecar replies with Done.
+/// Runs consecutive functions in the transaction of their call. The sidecar replies with Done.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Run {
     #[prost(fixed64, tag = "1")]
     pub executor: u64,
-    #[prost(message, optional, tag = "2")]
-    pub task: ::core::option::Option<Task>,
+    /// Each task but the first gets the results of the one before as its last arguments. The sidecar may end the run after any of them.
+    #[prost(message, repeated, tag = "2")]
+    pub tasks: ::prost::alloc::vec::Vec<Task>,
     /// The transaction so far. Empty if no earlier function has begun it.
     #[prost(string, repeated, tag = "3")]
     pub tokens: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -669,6 +670,7 @@ pub struct Run {
     /// The name of the step if other functions may run in parallel.
     #[prost(string, tag = "7")]
     pub branch: ::prost::alloc::string::String,
+    /// Follows the last task. After an earlier one, the transaction is sealed if it was used.
     #[prost(enumeration = "Handover", tag = "8")]
     pub handover: i32,
     /// As in aft.v1.Seal.
@@ -784,6 +786,18 @@ pub struct Status {
     /// The last edition of Needs whose `code` the sidecar has.
     #[prost(uint64, tag = "8")]
     pub edition: u64,
+    /// The runs that are past their first task.
+    #[prost(message, repeated, tag = "9")]
+    pub positions: ::prost::alloc::vec::Vec<Position>,
+}
+/// How far a run has come.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Position {
+    #[prost(uint64, tag = "1")]
+    pub order: u64,
+    /// As in Done.
+    #[prost(uint64, repeated, tag = "2")]
+    pub passed_us: ::prost::alloc::vec::Vec<u64>,
 }
 /// An executor that names the scheduler.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -804,17 +818,20 @@ pub struct ExecutorStatus {
 /// The end of a run.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Done {
-    /// The digests of the keys that the function has read, and of those that it has written.
+    /// The digests of the keys that the functions have read, and of those that they have written.
     #[prost(fixed64, repeated, tag = "1")]
     pub read: ::prost::alloc::vec::Vec<u64>,
     #[prost(fixed64, repeated, tag = "2")]
     pub written: ::prost::alloc::vec::Vec<u64>,
-    /// Those of the sets to which it has added.
+    /// Those of the sets to which they have added.
     #[prost(fixed64, repeated, tag = "15")]
     pub added: ::prost::alloc::vec::Vec<u64>,
-    /// The function has sent a message, or has written outside of the transaction.
+    /// A function has sent a message, or has written outside of the transaction.
     #[prost(bool, tag = "10")]
     pub has_side_effects: bool,
+    /// The times of the tasks that have passed their results on. The two following fields are about the task after these.
+    #[prost(uint64, repeated, tag = "16")]
+    pub passed_us: ::prost::alloc::vec::Vec<u64>,
     /// For how long the executor has had the task.
     #[prost(uint64, tag = "11")]
     pub took_us: u64,

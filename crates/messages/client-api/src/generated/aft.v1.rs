@@ -557,7 +557,7 @@ pub struct Get {
     #[prost(fixed64, repeated, tag = "3")]
     pub known_versions: ::prost::alloc::vec::Vec<u64>,
     /// A key may have a set: see Merge. Its entry then has `lattice`, and as its value a message whose field 1 repeats the members.
-    /// Each get shows the newest members, so it is not repeatable. An empty set counts as missing.
+    /// A set is read like any other key. An empty set counts as missing.
     #[prost(bool, tag = "4")]
     pub sets: bool,
 }
@@ -656,7 +656,7 @@ pub struct Accumulate {
     pub at_most: ::prost::alloc::string::String,
 }
 /// Adds members to a set at the commit. Merges do not conflict with each other, unless they have `claims` or `is_update`. The
-/// step must be in the request that commits, once for each key, and no get of that request sees its members. The result is empty.
+/// step may be in any request of a transaction, whose later gets see the members. The result is empty.
 /// If the key has another kind of value, the commit fails with INVALID and the reason `other_kind`.
 ///
 /// Needs a store with isolation levels. The transaction becomes at least update-atomic. On Anna, a request
@@ -671,7 +671,7 @@ pub struct Merge {
     /// `member_exists`.
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub claims: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// The commit fails with CONFLICT if another merge with this field has committed since the transaction's first get of the set.
+    /// The commit fails with CONFLICT if another merge has committed since the transaction's first get of the set.
     #[prost(bool, tag = "4")]
     pub is_update: bool,
     /// The set is one of Anna's ordered sets, whose order is that of the members' bytes.

@@ -2,6 +2,7 @@
 
 mod accesses;
 mod runs;
+mod sequences;
 mod workers;
 
 use std::time::Duration;
@@ -119,7 +120,7 @@ impl Rig {
     fn order(&mut self, source: &str, run: Run) {
         let task = Task { function: "f".into(), source_id: bytes(source), ..Task::default() };
         self.last_order += 1;
-        self.say(1, to_sidecar::Message::Run(Run { executor: MAIN, task: Some(task), ..run }));
+        self.say(1, to_sidecar::Message::Run(Run { executor: MAIN, tasks: vec![task], ..run }));
     }
 
     /// Starts a function in the main process, and returns the number of its task.

@@ -1,7 +1,7 @@
-//! On Anna, gossip has small values, and a node whose clients wait for this node's commits gets them at once.
+//! A node whose clients wait for this node's commits gets them at once, with their small values. On Anna, all gossip has values.
 //!
 //! Each call of Cloudburst must read the commits of the calls before it. Otherwise its node would first ask for these commits, and
-//! then ask Anna for their values. ALGORITHM.md says in "Pushed commits" why other stores get no values from a message.
+//! then ask the store for their values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ const MESSAGE_BYTES_MAX: usize = 64 << 10;
 pub(super) struct Pushes(BTreeMap<Address, (u32, Duration)>);
 
 /// For each member: the commits whose values it has got since the last batch of gossip. That batch repeats the commits, since a
-/// push may be lost. It need not repeat the values, which Anna has.
+/// push may be lost. It need not repeat the values, which the store has.
 #[derive(Debug, Default)]
 pub(super) struct PushedValues(BTreeMap<Address, BTreeSet<Version>>);
 
@@ -51,10 +51,16 @@ impl PushedValues {
 }
 
 impl Replication {
+    /// Whether this node shows values to another one, and takes its word for values. That must not bypass the store's access
+    /// control: so either the store has none, or nobody can pose as a member without the cluster key.
+    fn shares_values_with(&self, node: &Address) -> bool {
+        (self.config.plain_keys || self.config.has_keyed_peers) && self.gossip.is_member(node)
+    }
+
     /// Sends commits again that another node lacks.
     pub(crate) fn on_resend_request(&mut self, turn: &mut Turn<'_>, asked: &ResendRequest) {
         let Some(mut batch) = self.gossip.batch_again(turn, asked) else { return };
-        if self.config.plain_keys && self.gossip.is_member(&asked.asker) {
+        if self.shares_values_with(&asked.asker) {
             let until = turn.now.elapsed + WANTED_FOR;
             self.pushes.0.insert(asked.asker.clone(), (PUSHES_PER_REQUEST, until));
             batch.values = small_values(&self.values, &batch.commits);
@@ -87,10 +93,9 @@ impl Replication {
         self.gossip.send_batch(turn, &batch, &receivers);
     }
 
-    /// Caches the values of a batch. A value must replace a cached one: the
-    /// scheduler of Cloudburst places calls by the keys that a node has cached.
+    /// Caches the values of a batch. A value must replace a cached one, so that a node keeps only the keys that it reads.
     pub(super) fn keep_announced_values(&mut self, batch: &GossipBatch) {
-        if !self.config.plain_keys || !self.gossip.is_member(&batch.origin.node) {
+        if !self.shares_values_with(&batch.origin.node) {
             return;
         }
         for AnnouncedValue { commit, position, value } in &batch.values {

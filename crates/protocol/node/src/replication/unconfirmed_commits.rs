@@ -1,7 +1,7 @@
 //! Unconfirmed commits: commits that only other nodes or a manager have announced. The store has not confirmed them to
 //! this node.
 //!
-//! Nodes do not authenticate each other, so a message may announce a commit that does not exist. The commit is readable
+//! A message on a plain port may come from anybody, and so may announce a commit that does not exist. The commit is readable
 //! at once, like every commit that gossip announces. But until the store confirms the commit, nothing else depends on
 //! it: the node deletes no older version, and records no latest version.
 //!

@@ -58,6 +58,17 @@ impl World<'_> {
     }
 
     pub(super) fn count_report(&mut self, message: &ToScheduler) {
+        if let Some(to_scheduler::Message::Done(done)) = &message.message
+            && !done.passed_us.is_empty()
+        {
+            self.report.counts.note(match &done.ending {
+                Some(Ending::Finished(finished)) if finished.token.is_empty() => {
+                    "run: has several functions"
+                }
+                Some(Ending::Finished(_)) => "run: seals after several functions",
+                _ => "run: fails in a later function",
+            });
+        }
         let kind = match &message.message {
             Some(to_scheduler::Message::Done(done)) => match &done.ending {
                 Some(Ending::Finished(finished)) if !finished.held_id.is_empty() => {
