@@ -1,6 +1,6 @@
 # The image of the sidecar, the manager and the load balancer, which also carries the adapter and the scheduler for Cloudburst.
 # Build it from the root of the repository:
-#   docker build --file cluster/Dockerfile --tag aft-sidecar:0.9.0 .
+#   docker build --file cluster/Dockerfile --tag aft-sidecar:0.10.0 .
 
 FROM rust:1.100-slim-trixie AS build
 # libzmq is compiled from source.

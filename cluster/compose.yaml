@@ -5,7 +5,7 @@
 name: aft
 
 x-aft: &aft
-  image: aft-sidecar:0.9.0
+  image: aft-sidecar:0.10.0
   # The service `manager` builds the image.
   pull_policy: never
   restart: unless-stopped

@@ -1,4 +1,4 @@
 """The version of this package."""
 
-VERSION = "0.9.0"
+VERSION = "0.10.0"
 """The version of this package. A test compares it with pyproject.toml."""

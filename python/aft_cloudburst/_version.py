@@ -1,3 +1,3 @@
 """The release of this package. `aft cluster up` reads this file, because it needs its own release."""
 
-VERSION = "0.9.0"
+VERSION = "0.10.0"

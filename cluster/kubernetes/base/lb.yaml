@@ -30,7 +30,7 @@ spec:
             matchLabels: {aft/role: lb}
       containers:
         - name: lb
-          image: aft-sidecar:0.9.0
+          image: aft-sidecar:0.10.0
           args: [lb]
           envFrom:
             - configMapRef: {name: aft-plain-peers, optional: true}

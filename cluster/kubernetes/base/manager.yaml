@@ -27,7 +27,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: manager
-          image: aft-sidecar:0.9.0
+          image: aft-sidecar:0.10.0
           args: [manager]
           envFrom:
             - configMapRef: {name: aft-plain-peers, optional: true}

@@ -37,7 +37,7 @@ spec:
       initContainers:
         # Kubernetes creates a hostPath for root. With the setgid bit, the sockets of clients get the group, too.
         - name: own-requests
-          image: aft-sidecar:0.9.0
+          image: aft-sidecar:0.10.0
           command: [install, --directory, --owner=10001, --group=10001, --mode=2770, /requests]
           resources:
             requests: {cpu: 10m, memory: 16Mi}
@@ -52,7 +52,7 @@ spec:
             - {name: requests, mountPath: /requests}
       containers:
         - name: sidecar
-          image: aft-sidecar:0.9.0
+          image: aft-sidecar:0.10.0
           args: [sidecar]
           envFrom:
             - configMapRef: {name: aft-sidecar}

@@ -27,7 +27,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: sidecar
-          image: aft-sidecar:0.9.0
+          image: aft-sidecar:0.10.0
           args: [sidecar]
           # Kubernetes starts this container before the executor, and ends it after the executor.
           restartPolicy: Always

@@ -5,7 +5,7 @@ spec:
     spec:
       initContainers:
         - name: aft-adapter
-          image: aft-sidecar:0.9.0
+          image: aft-sidecar:0.10.0
           command: [cp, -R, /usr/share/aft/adapter/., /aft-adapter]
           resources:
             requests: {cpu: 10m, memory: 16Mi}

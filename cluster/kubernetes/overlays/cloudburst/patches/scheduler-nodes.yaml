@@ -5,7 +5,7 @@ spec:
     spec:
       initContainers:
         - name: aft-adapter
-          image: aft-sidecar:0.9.0
+          image: aft-sidecar:0.10.0
           command: [cp, -RL, /usr/share/aft/adapter/., /usr/share/aft/portable/., /aft-adapter]
           resources:
             requests: {cpu: 10m, memory: 16Mi}
