@@ -192,7 +192,7 @@ def test_both_clients_have_the_same_methods():
 
 def test_a_message_may_arrive_in_any_parts():
     bodies = [b"", bytes(255), bytes(256)]
-    stream = zmtp.HANDSHAKE + b"".join(zmtp.request(b"7", body) for body in bodies)
+    stream = zmtp.HANDSHAKE + b"".join(zmtp.request(body, b"7") for body in bodies)
     reader = zmtp.Reader()
     found = [message for byte in stream for message in reader.feed(bytes([byte]))]
     assert (reader.is_ready, found) == (True, [[b"7", b"", body] for body in bodies])

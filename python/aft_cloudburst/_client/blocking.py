@@ -68,7 +68,7 @@ class _Link(Link):
         self.is_idle = False
         try:
             # The scheduler drops the beginning of a message together with its connection.
-            self._send(zmtp.request(b"1", step.body), until, step.silence_s)
+            self._send(zmtp.request(step.body), until, step.silence_s)
             was_sent = True
             replies = self._receive(until, step.silence_s)
             while not replies:
@@ -79,10 +79,10 @@ class _Link(Link):
         return replies[0][-1]
 
     def _send(self, message: bytes, until: float, silence_s: float) -> None:
-        rest = memoryview(message)
-        while rest:
+        sent = 0
+        while sent < len(message):
             try:
-                rest = rest[self._socket.send(rest) :]
+                sent += self._socket.send(memoryview(message)[sent:] if sent else message)
             except BlockingIOError:
                 writable = select.poll()
                 writable.register(self._socket, select.POLLOUT)
@@ -101,7 +101,7 @@ class _Link(Link):
 
 def _wait(poller: Any, until: float, silence_s: float) -> None:
     wait_s = min(silence_s, until - time.monotonic())
-    if not poller.poll(max(0, math.ceil(wait_s * 1000))):
+    if not poller.poll(1000 * wait_s if wait_s > 0 else 0):
         raise _Silence
 
 
@@ -161,8 +161,9 @@ class BlockingTransport:
                 if isinstance(step, Ask):
                     outcome = link.ask(step)
                 elif isinstance(step, Connect):
-                    finished, link = link, None
-                    self._release(finished)
+                    if link is not None:
+                        finished, link = link, None
+                        self._release(finished)
                     outcome = self._take(step.address) or _open(step)
                     link = outcome if isinstance(outcome, _Link) else None
                 else:
@@ -172,7 +173,8 @@ class BlockingTransport:
             result: T = end.value
             return result
         finally:
-            self._release(link)
+            if link is not None:
+                self._release(link)
 
     def _take(self, address: Address) -> Optional[_Link]:
         while True:
@@ -185,9 +187,7 @@ class BlockingTransport:
                 return link
             link.close()
 
-    def _release(self, link: Optional[_Link]) -> None:
-        if link is None:
-            return
+    def _release(self, link: _Link) -> None:
         pool = self._idle[link.address]
         if not link.is_idle:
             link.close()

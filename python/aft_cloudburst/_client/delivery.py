@@ -9,7 +9,7 @@ import math
 import os
 import random
 import time
-from typing import Any, Sequence
+from typing import Any, Sequence, Union
 
 from . import errors, messages
 from .limits import Limit
@@ -67,7 +67,20 @@ class _Retry(Exception):
 
 
 class _Delivery:
-    """The attempts of one command."""
+    """The attempts of one command. Each call pays for a generator, so the usual course enters few."""
+
+    #: That of the current attempt.
+    _link: Link
+    _silence_s = _SILENCE_S
+    #: Why the command has not ended.
+    _cause = ""
+    #: The command has effects, and the end of an attempt is unknown.
+    _is_in_doubt = False
+    #: The scheduler of such an attempt has only been silent, and so may still run it.
+    _may_still_run = False
+    #: The current attempt has a connection on which it can send the command.
+    _has_reached_scheduler = False
+    _call_id = ""
 
     def __init__(self, schedulers: Schedulers, command: Any, limit: Limit, subject: str) -> None:
         self._schedulers = schedulers
@@ -76,18 +89,7 @@ class _Delivery:
         self._subject = subject
         self._kind = kind_of(command)
         self._rules = rules_of(self._kind)
-        self._link = Link(schedulers.current)
         self._is_repeatable = self._rules.is_repeatable
-        self._silence_s = _SILENCE_S
-        #: Why the command has not ended.
-        self._cause = ""
-        #: The command has effects, and the end of an attempt is unknown.
-        self._is_in_doubt = False
-        #: The scheduler of such an attempt has only been silent, and so may still run it.
-        self._may_still_run = False
-        #: The current attempt has a connection on which it can send the command.
-        self._has_reached_scheduler = False
-        self._call_id = ""
 
     def run(self) -> Steps[Any]:
         began = time.monotonic()
@@ -112,43 +114,44 @@ class _Delivery:
 
     def _attempt(self, address: Address) -> Steps[Any]:
         self._has_reached_scheduler = False
-        if not (yield from self._connect(address)):
+        if not self._take_link(address, (yield self._connection_to(address))):
             raise _Retry
-        if self._rules.doubt:
-            yield from self._prepare()
+        # A command with effects would be in doubt at a dead or stopping scheduler.
+        if self._rules.doubt and time.monotonic() - self._link.accepted_at > _ACCEPTANCE_S:
+            yield from self._ping()
+        if self._kind in _DAG_CALLS:
+            self._prepare_call()
+        # Only the same id keeps a repeated write from taking effect twice.
+        elif self._kind == "write" and not self._is_in_doubt:
+            self._command.write.id = yield from self._take_id()
         self._has_reached_scheduler = True
         if self._rules.has_ticket:
             self._command.ticket = os.urandom(_TICKET_BYTES)
         sent_at = time.monotonic()
         reply = yield from self._ask(self._command)
-        if isinstance(reply, Lost) and not reply.was_sent:
-            raise _Retry
-        if not isinstance(reply, Lost) and _is_refused_for_now(reply):
+        if isinstance(reply, Lost):
+            if not reply.was_sent:
+                raise _Retry
+        elif _is_refused_for_now(reply):
             raise self._retry_because(reply.text)
-        if self._kind in _DAG_CALLS and not isinstance(reply, Lost):
+        elif self._kind in _DAG_CALLS:
             self._link.accepted_at = sent_at
-        reply = yield from self._follow(reply, sent_at)
-        return (yield from self._conclude(reply))
+        if isinstance(reply, Lost) or reply.state == PENDING:
+            reply = yield from self._follow(reply, sent_at)
+        self._check_end(reply)
+        if self._kind == "invoke" and reply.result.HasField("fault"):
+            yield from self._check_fault(reply.result.fault)
+        return reply
 
-    def _prepare(self) -> Steps[None]:
-        """Keep a command with effects from a dead or stopping scheduler, where it would be in doubt."""
-        link = self._link
-        if time.monotonic() - link.accepted_at > _ACCEPTANCE_S:
-            yield from self._ping()
-        if self._kind in _DAG_CALLS:
-            self._is_repeatable = link.deduplicates and bool(
-                getattr(self._command, self._kind).client_id
-            )
-            if self._is_in_doubt and not self._is_repeatable:
-                raise self._unknown("the next scheduler does not deduplicate calls")
+    def _prepare_call(self) -> None:
+        call = getattr(self._command, self._kind)
+        self._is_repeatable = self._link.deduplicates and bool(call.client_id)
+        if self._is_in_doubt and not self._is_repeatable:
+            raise self._unknown("the next scheduler does not deduplicate calls")
         # The error of the copy whose future the caller gets must end the earlier copies, too.
-        if self._kind == "call_dag" and self._is_repeatable:
-            call = self._command.call_dag
+        if self._is_repeatable and self._kind == "call_dag":
             call.submission = call.submission or os.urandom(_TICKET_BYTES)
             call.is_repeated = self._is_in_doubt
-        # Only the same id keeps a repeated write from taking effect twice.
-        if self._kind == "write" and not self._is_in_doubt:
-            self._command.write.id = yield from self._take_id()
 
     def _ping(self) -> Steps[None]:
         sent_at = time.monotonic()
@@ -208,7 +211,9 @@ class _Delivery:
         # A repetition is quicker than a second wait for a silent scheduler.
         should_ask = bool(self._rules.doubt) and not (is_silent and self._is_repeatable)
         cause = self._cause
-        if should_ask and self._limit.left_s() and (yield from self._connect(self._link.address)):
+        address = self._link.address
+        may_ask = should_ask and self._limit.left_s()
+        if may_ask and self._take_link(address, (yield self._connection_to(address))):
             reply = yield from self._ask(_command_of("follow", self._command.ticket))
             if not isinstance(reply, Lost):
                 return reply
@@ -223,19 +228,17 @@ class _Delivery:
             return _Retry()
         return self._unknown(self._cause)
 
-    def _conclude(self, reply: Any) -> Steps[Any]:
-        """Decide whether the end of an attempt is that of the command."""
-        if reply.state == UNKNOWN and self._kind != "future":
+    def _check_end(self, reply: Any) -> None:
+        """Raise unless the end of an attempt is that of the command."""
+        state = reply.state
+        if state == UNKNOWN and self._kind != "future":
             self._cause = f"the scheduler {self._link.address.host} has restarted"
             raise self._abandon()
         if reply.next_id:
             self._link.next_id = reply.next_id
             self._link.next_id_at = time.monotonic()
-        if reply.state == FAILED:
+        if state == FAILED:
             self._check_refusal(reply)
-        elif self._kind == "invoke" and reply.result.HasField("fault"):
-            yield from self._check_fault(reply.result.fault)
-        return reply
 
     def _check_refusal(self, reply: Any) -> None:
         if reply.fault.kind == messages.UNAVAILABLE:
@@ -269,8 +272,10 @@ class _Delivery:
             return True
         return False
 
-    def _connect(self, address: Address) -> Steps[bool]:
-        link = yield Connect(address, min(self._silence_s, self._limit.left_s()))
+    def _connection_to(self, address: Address) -> Connect:
+        return Connect(address, min(self._silence_s, self._limit.left_s()))
+
+    def _take_link(self, address: Address, link: Union[Link, Lost]) -> bool:
         if isinstance(link, Lost):
             self._note_loss(address, link)
             return False
@@ -280,12 +285,15 @@ class _Delivery:
     def _ask(self, request: Any) -> Steps[Any]:
         """Give the ``CommandReply``, or ``Lost``."""
         address = self._link.address
-        is_wrapped = address.port != messages.COMMANDS_PORT
-        body = (messages.Registration(command=request) if is_wrapped else request).SerializeToString()
-        is_patient = not self._is_repeatable and request.ticket == self._command.ticket != b""
+        body = request.SerializeToString()
+        if address.port != messages.COMMANDS_PORT:
+            body = messages.Registration(command=body).SerializeToString()
+        is_own = request is self._command or request.ticket == self._command.ticket != b""
+        is_patient = is_own and not self._is_repeatable
         silence_s = _SILENCE_MAX_S if is_patient else self._silence_s
         answer = yield Ask(body, self._limit.left_s(), silence_s)
         if isinstance(answer, Lost):
+            self._link.accepted_at = -math.inf
             self._note_loss(address, answer)
             return answer
         reply = CommandReply.FromString(answer)
@@ -295,7 +303,6 @@ class _Delivery:
         return reply
 
     def _note_loss(self, address: Address, lost: Lost) -> None:
-        self._link.accepted_at = -math.inf
         is_silent = lost.cause is None
         # The end of the caller's own time is no news about the scheduler.
         if is_silent and self._cause and not self._limit.left_s():

@@ -9,14 +9,15 @@ class Limit:
     """Ends after ``timeout_s``, or after ``stall_s`` in which no scheduler has worked on the command."""
 
     def __init__(self, timeout_s: float, stall_s: float = math.inf) -> None:
-        self.seconds = min(timeout_s, stall_s)
+        self.seconds = timeout_s if timeout_s < stall_s else stall_s
         self._stall_s = stall_s
         now = time.monotonic()
         self._end = now + timeout_s
         self._until = now + self.seconds
 
     def left_s(self) -> float:
-        return max(0.0, self._until - time.monotonic())
+        left_s = self._until - time.monotonic()
+        return left_s if left_s > 0 else 0.0
 
     def note_progress(self) -> None:
         self._until = min(self._end, time.monotonic() + self._stall_s)

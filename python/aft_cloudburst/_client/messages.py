@@ -38,7 +38,8 @@ SCHEMA: wire.Schema = {
         ("delete_dag", 22, "string"),
         ("list", 23, "string"),
     ],
-    "Registration": [("command", 2000, "Command")],
+    # A serialized `Command` is quicker to copy than the message.
+    "Registration": [("command", 2000, "bytes")],
     "CommandReply": [
         ("state", 2000, "int32"),
         ("text", 2001, "string"),

@@ -53,7 +53,7 @@ class _Link(Link, asyncio.Protocol):
             return Lost(self._end, was_sent=False)
         request_id = self._new_id()
         waiting_bytes = self._transport.get_write_buffer_size()
-        self._transport.write(zmtp.request(request_id, step.body))
+        self._transport.write(zmtp.request(step.body, request_id))
         self._counted_bytes += self._transport.get_write_buffer_size() - waiting_bytes
         return await self._wait(request_id, step.wait_s, step.silence_s)
 

@@ -48,8 +48,9 @@ class Operations:
         return self._deliver(command, subject, self._limit(timeout))
 
     def invoke(self, command: Any, timeout: Timeout) -> Steps[Any]:
-        reply = yield from self._run(command, f"cannot call {command.invoke.name!r:.200}: ", timeout)
-        return _value_of(reply.result, reply.call_id)
+        subject = f"cannot call {command.invoke.name!r:.200}: "
+        reply = yield from self._deliver(command, subject, self._limit(timeout))
+        return _value_of(_unless_refused(reply, subject).result, reply.call_id)
 
     def submit(self, command: Any, timeout: Timeout) -> Steps[str]:
         """Give the id of a call with a future."""
@@ -184,9 +185,7 @@ class Operations:
         self, command: Any, subject: str, timeout: Timeout, stall_s: float = math.inf
     ) -> Steps[Any]:
         reply = yield from self._deliver(command, subject, self._limit(timeout, stall_s))
-        if reply.state == FAILED:
-            raise errors.of_refusal(reply, subject)
-        return reply
+        return _unless_refused(reply, subject)
 
     def _deliver(self, command: Any, subject: str, limit: Limit) -> Steps[Any]:
         size = command.ByteSize()
@@ -197,6 +196,12 @@ class Operations:
 
     def _limit(self, timeout: Timeout, stall_s: float = math.inf) -> Limit:
         return Limit(self._timeout_s if timeout is None else checked_timeout(timeout), stall_s)
+
+
+def _unless_refused(reply: Any, subject: str) -> Any:
+    if reply.state == FAILED:
+        raise errors.of_refusal(reply, subject)
+    return reply
 
 
 def _value_of(result: Any, call_id: str) -> Any:

@@ -53,9 +53,10 @@ def _fill_call(call: Any, stage: Continuation) -> None:
     if not (stage.arguments is None or isinstance(stage.arguments, (dict, Mapping))):
         raise TypeError("arguments must be a dict with a list for each function, under its name")
     for function, given in (stage.arguments or {}).items():
-        entry = call.arguments.add(key=checked_text("the name of a function", function))
+        entry = call.arguments.add()
+        entry.key = checked_text("the name of a function", function)
         # As in Cloudburst, anything but a list is the only argument.
-        _fill_arguments(entry.value, given if type(given) is list else [given])
+        values.fill_arguments(entry.value, given if type(given) is list else (given,), client.CLASSES)
     if stage.continuation is None:
         return
     if not isinstance(stage.continuation, Continuation):
@@ -66,18 +67,11 @@ def _fill_call(call: Any, stage: Continuation) -> None:
     call.continuation = continuation.SerializeToString()
 
 
-def _fill_arguments(message: Any, arguments: Iterable[Any]) -> None:
-    message.SetInParent()
-    for argument in arguments:
-        body, encoding = values.encode(argument, client.CLASSES)
-        message.values.add(body=body, encoding=encoding)
-
-
 def call_function(name: str, arguments: Iterable[Any]) -> Any:
     """Make the command for the call of a single function."""
     command = Command()
     command.call_function.name = name
-    _fill_arguments(command.call_function.arguments, arguments)
+    values.fill_arguments(command.call_function.arguments, arguments, client.CLASSES)
     return command
 
 

@@ -35,7 +35,9 @@ _RULES = {
 
 def kind_of(command: Any) -> str:
     """Name the field that a ``Command`` has."""
-    return next(str(field.name) for field, _ in command.ListFields() if field.name != "ticket")
+    # The fields come in the order of their numbers, and the ticket has the first one.
+    name: str = command.ListFields()[-1][0].name
+    return name
 
 
 def rules_of(kind: str) -> Rules:

@@ -5,7 +5,7 @@ whether a request has left, and when its connection has broken.
 """
 
 import struct
-from typing import List
+from typing import List, Union
 
 _MORE, _LONG, _COMMAND = 1, 2, 4
 _SHORT_HEADER = struct.Struct("!BB")
@@ -20,6 +20,7 @@ def _header(flags: int, size: int) -> bytes:
     return _LONG_HEADER.pack(flags | _LONG, size)
 
 
+_DELIMITER = _header(_MORE, 0)
 #: A signature, the version 3.0, and the mechanism.
 _GREETING = (b"\xff" + bytes(8) + b"\x7f\x03\x00NULL").ljust(64, b"\0")
 _INTRODUCTION = _READY + b"\x0bSocket-Type" + struct.pack("!I", len(b"DEALER")) + b"DEALER"
@@ -34,10 +35,10 @@ class NotZeroMq(Exception):
         return "another program listens there"
 
 
-def request(request_id: bytes, body: bytes) -> bytes:
-    """Make a message whose reply has the same id in its first frame."""
-    envelope = _header(_MORE, len(request_id)) + request_id + _header(_MORE, 0)
-    return b"".join((envelope, _header(0, len(body)), body))
+def request(body: bytes, request_id: bytes = b"") -> bytes:
+    """Make a message. If it has an id, its reply has the same one in its first frame."""
+    id_frame = request_id and _header(_MORE, len(request_id)) + request_id
+    return b"".join((id_frame, _DELIMITER, _header(0, len(body)), body))
 
 
 class Reader:
@@ -53,8 +54,11 @@ class Reader:
 
     def feed(self, data: bytes) -> List[List[bytes]]:
         """Return the frames of each message that these bytes complete. Raises ``NotZeroMq``."""
-        self._buffer += data
         messages: List[List[bytes]] = []
+        if self._has_greeting and not self._buffer:
+            self._buffer += data[self._take_frames(data, messages) :]
+            return messages
+        self._buffer += data
         if self._has_greeting or self._take_greeting():
             with memoryview(self._buffer) as view:
                 taken = self._take_frames(view, messages)
@@ -69,7 +73,7 @@ class Reader:
             del self._buffer[: len(_GREETING)]
         return self._has_greeting
 
-    def _take_frames(self, view: memoryview, messages: List[List[bytes]]) -> int:
+    def _take_frames(self, view: Union[bytes, memoryview], messages: List[List[bytes]]) -> int:
         """Take all complete frames, and give the number of their bytes."""
         start, length = 0, len(view)
         while start < length:
@@ -81,7 +85,7 @@ class Reader:
             if length < body + size:
                 break
             start = body + size
-            frame = view[body:start].tobytes()
+            frame = bytes(view[body:start])
             if flags & _COMMAND:
                 self.is_ready = self.is_ready or frame.startswith(_READY)
                 continue

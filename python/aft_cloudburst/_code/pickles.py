@@ -20,7 +20,13 @@ PROTOCOL = 4
 _PICKLE = re.compile(b"\x80[\x02-\x05]")
 #: These protocols name each class with the opcode STACK_GLOBAL.
 _NEW_PROTOCOLS = b"\x80\x04", b"\x80\x05"
+_OPCODES = frozenset(pickle._Unpickler.dispatch)
 _NO_CLASSES = Classes()
+
+
+def may_be_pickled(body: bytes) -> bool:
+    """Whether loading is worth a try. A failed one would search a large value several times."""
+    return body[0] in _OPCODES and body.rfind(pickle.STOP) >= 0
 
 
 def looks_pickled(body: bytes) -> bool:

@@ -3,12 +3,13 @@
 ``classes`` are those of the client, or those of the function's code, which `pickles` writes by name.
 """
 
+import contextlib
 import functools
 import pickle
 import re
 import sys
 from importlib import import_module
-from typing import Any, List, Optional, Set, Tuple
+from typing import Any, Iterable, List, Optional, Set, Tuple, Union
 
 from google.protobuf.message import DecodeError
 
@@ -20,6 +21,7 @@ from .._protocol.stored import (
     SET,
     KeyValuePair,
     Stored,
+    Unpacked,
     Value,
 )
 from . import pickles
@@ -32,6 +34,7 @@ _ENCODINGS = ENCODING_DEFAULT, ENCODING_NUMPY, ENCODING_STRING
 _EMPTY_VALUE = re.compile(b"(\x0a\x00)?(\x10[\x00-\x02])?")
 #: A serialized value has at least this much beside its body: a tag and a length.
 _FRAME_BYTES_MIN = 2
+_BODY_TAG = 0x0A
 _FOREIGN = (
     "the value of {!r} is not in Cloudburst's format; write it with put_object, or with the codec "
     "aft.CLOUDBURST, or get its bytes with deserialize=False"
@@ -42,7 +45,7 @@ def decode(body: bytes, encoding: int, classes: Any, subject: str = "an argument
     """Give the Python value for the fields of a ``Value``. ``subject`` names it in an error."""
     if encoding == ENCODING_STRING:
         return body.decode()
-    if not body:
+    if not body or (encoding != ENCODING_NUMPY and not pickles.may_be_pickled(body)):
         return body
     # Whoever has no serializer of pyarrow pickles arrays.
     if encoding == ENCODING_NUMPY and not pickles.looks_pickled(body):
@@ -77,10 +80,40 @@ def encode(value: Any, classes: Any) -> Tuple[bytes, Optional[int]]:
     return pickles.dumps(value, classes), None
 
 
+def fill_arguments(arguments: Any, given: Iterable[Any], classes: Any) -> None:
+    """Fill an ``Arguments``, which is then present even without a value."""
+    arguments.SetInParent()
+    add = arguments.values.add
+    for value in given:
+        # Protobuf takes longer for keyword arguments.
+        message = add()
+        message.body, encoding = encode(value, classes)
+        if encoding:
+            message.encoding = encoding
+
+
 def to_stored(value: Any, classes: Any) -> bytes:
     """Give the bytes that a put stores."""
-    body, encoding = encode(value, classes)
-    stored: bytes = Value(body=body or None, encoding=encoding).SerializeToString()
+    return _packed(*encode(value, classes))
+
+
+def unpacked(stored: bytes) -> Union[bytes, Unpacked]:
+    """Prepare the bytes of a key for many uses, each of which would otherwise copy them twice."""
+    with contextlib.suppress(DecodeError):
+        value = Value.FromString(stored)
+        body, encoding = value.body, value.encoding
+        if (
+            body
+            and encoding in _ENCODINGS
+            and len(stored) == _size_of(body, encoding)
+            and stored[0] == _BODY_TAG
+        ):
+            return Unpacked(body, encoding)
+    return stored
+
+
+def _packed(body: bytes, encoding: Optional[int]) -> bytes:
+    stored: bytes = Value(body=body or None, encoding=encoding or None).SerializeToString()
     return stored
 
 
@@ -94,6 +127,8 @@ def value_of(key: str, stored: Stored, deserialize: bool, classes: Any) -> Any:
     if stored is None:
         return None
     lattice, data = stored
+    if isinstance(data, Unpacked):
+        return decode(*data, classes, f"the value of {key!r}") if deserialize else _packed(*data)
     if lattice:
         return _from_lattice(key, lattice, data, deserialize, classes)
     return _from_stored(key, data, classes) if deserialize else data

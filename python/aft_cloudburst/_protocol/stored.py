@@ -1,14 +1,23 @@
 """The messages in which the store has Cloudburst's values."""
 
-from typing import Optional, Tuple
+from typing import NamedTuple, Optional, Tuple, Union
 
 from . import wire
 
 ENCODING_DEFAULT, ENCODING_NUMPY, ENCODING_STRING = 0, 1, 2
 #: Anna's types of lattices, as in ``Entry``.
 SET, SINGLE_CAUSAL, MULTI_CAUSAL, ORDERED_SET = 2, 3, 4, 5
+
+
+class Unpacked(NamedTuple):
+    """The fields of a ``Value``, which stand for its bytes."""
+
+    body: bytes
+    encoding: int
+
+
 #: The type of a key's lattice, or 0 for a plain value, and its bytes. ``None`` if the key has no value.
-Stored = Optional[Tuple[int, bytes]]
+Stored = Optional[Tuple[int, Union[bytes, Unpacked]]]
 
 _SCHEMA: wire.Schema = {
     "Value": [("body", 1, "bytes"), ("encoding", 2, "int32")],

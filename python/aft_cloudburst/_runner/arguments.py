@@ -25,8 +25,9 @@ def arguments_of(encoded: Iterable[Any], classes: Any, read: Read, is_batching: 
     has_references = False
     for value in encoded:
         body = value.body
-        has_references = has_references or may_have_references(body)
         argument = values.decode(body, value.encoding, classes)
+        is_pickle = not isinstance(argument, (bytes, str))
+        has_references = has_references or (is_pickle and may_have_references(body))
         # Cloudburst passes the elements of a tuple as separate arguments, but not in a batch.
         arguments.extend(argument if type(argument) is tuple and not is_batching else (argument,))
     if has_references:

@@ -5,9 +5,10 @@ Each call decodes them anew, and so sees nothing that another call has changed i
 
 import time
 from collections import OrderedDict
-from typing import Any, Dict, List, NamedTuple, Optional
+from typing import Any, Dict, List, NamedTuple, Optional, Union
 
-from .._protocol.stored import Stored
+from .._code import values
+from .._protocol.stored import Stored, Unpacked
 from .store import stored_in
 from .task_store import TaskStore
 
@@ -22,7 +23,8 @@ _FOREIGN_KEPT_S = 2.0
 
 class _Kept(NamedTuple):
     version: int
-    data: bytes
+    data: Union[bytes, Unpacked]
+    size: int
     #: When this version was first read, and until when it names these bytes.
     since: float
     until: float
@@ -50,18 +52,20 @@ class LargeValues:
                 continue
             stored = found[key] = stored_in(entry)
             if stored is not None and _is_worth_keeping(entry, stored[1]):
-                self._keep(key, _renewed(known.get(key), entry.timestamp_ns, stored[1], now))
+                kept = _renewed(known.get(key), entry.timestamp_ns, stored[1], now)
+                found[key] = 0, kept.data
+                self._keep(key, kept)
         return found
 
     def _keep(self, key: str, kept: _Kept) -> None:
         self._kept[key] = kept
-        self._bytes += len(kept.data)
+        self._bytes += kept.size
         while self._kept and self._bytes > _BYTES_MAX:
             self._drop(next(iter(self._kept)))
 
     def _drop(self, key: str) -> None:
         if key in self._kept:
-            self._bytes -= len(self._kept.pop(key).data)
+            self._bytes -= self._kept.pop(key).size
 
 
 def _is_worth_keeping(entry: Any, data: bytes) -> bool:
@@ -72,4 +76,4 @@ def _is_worth_keeping(entry: Any, data: bytes) -> bool:
 def _renewed(before: Optional[_Kept], version: int, data: bytes, now: float) -> _Kept:
     since = before.since if before is not None and before.version == version else now
     kept_s = max(_FOREIGN_KEPT_S, now - since) if version < _COMMITS_BEGIN else float("inf")
-    return _Kept(version, data, since, now + kept_s)
+    return _Kept(version, values.unpacked(data), len(data), since, now + kept_s)

@@ -9,11 +9,8 @@ from .messages import Value
 
 def fill(returned: Any, result: Any, is_last: bool, classes: Any) -> None:
     """Fill an ``Arguments``. The next functions get each element of a tuple as an argument."""
-    # An empty tuple adds no value.
-    returned.SetInParent()
-    for value in result if type(result) is tuple and not is_last else (result,):
-        body, encoding = values.encode(value, classes)
-        returned.values.add(body=body, encoding=encoding)
+    elements = result if type(result) is tuple and not is_last else (result,)
+    values.fill_arguments(returned, elements, classes)
 
 
 def is_invalid(result: Any, invalid_results: Iterable[bytes], classes: Any) -> bool:

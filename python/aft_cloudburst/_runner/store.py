@@ -6,7 +6,7 @@ import sys
 import threading
 import traceback
 from types import FrameType
-from typing import Any, Callable, Dict, List, Optional, Set, TypeVar
+from typing import Any, Callable, Dict, List, Optional, Set, Tuple, TypeVar
 
 from .._protocol.stored import Stored
 from .messages import ExecutorReply
@@ -105,7 +105,7 @@ class Store(abc.ABC):
         return reply
 
 
-def stored_in(entry: Any) -> Stored:
+def stored_in(entry: Any) -> Optional[Tuple[int, bytes]]:
     """Give the value of an ``Entry``."""
     return (entry.lattice, entry.value) if entry.HasField("value") else None
 

@@ -8,6 +8,7 @@ an `Exchange`, and whoever is interrupted completes that same exchange later.
 import abc
 import contextlib
 import os
+import select
 import socket
 import struct
 import time
@@ -98,6 +99,7 @@ class CallTransport(Transport):
     def __init__(self, ipc_dir: str, is_quiet: bool) -> None:
         super().__init__(os.path.join(ipc_dir, "call"), is_quiet)
         self._socket: Optional[socket.socket] = None
+        self._readable = select.poll()
 
     def complete(self, exchange: Exchange) -> bytes:
         # A request that has begun on a lost connection cannot continue on a new one.
@@ -107,6 +109,9 @@ class CallTransport(Transport):
         number = self._number_of(exchange)
         try:
             _send(stream, number, exchange)
+            # A blocked `recv` would also be woken when the sidecar reads the request.
+            if not exchange.received:
+                self._readable.poll()
             reply = _receive(stream, number, exchange.received)
         except OSError as error:
             if is_interruption(error):
@@ -140,6 +145,8 @@ class CallTransport(Transport):
                     self._say_waiting(error)
                     continue
                 unless_connected.pop_all()
+            self._readable = select.poll()
+            self._readable.register(stream, select.POLLIN)
             self._socket = stream
             return stream
 
@@ -162,26 +169,32 @@ def _connect_to(stream: socket.socket, path: str) -> None:
 
 def _send(stream: socket.socket, number: int, exchange: Exchange) -> None:
     length = _REQUEST.size - _LENGTH_BYTES + len(exchange.message)
-    frame = _REQUEST.pack(length, number, _KIND) + exchange.message
+    head, message = _REQUEST.pack(length, number, _KIND), exchange.message
     done = sum(exchange.sent)
-    while done < len(frame):
-        exchange.sent.extend(map(stream.send, (memoryview(frame)[done:] if done else frame,)))
+    while done < _LENGTH_BYTES + length:
+        rest = (
+            (head[done:], memoryview(message)[max(0, done - len(head)) :]) if done else (head, message)
+        )
+        exchange.sent.extend(map(stream.sendmsg, (rest,)))
         done += exchange.sent[-1]
 
 
 def _receive(stream: socket.socket, number: int, parts: List[bytes]) -> bytes:
     while True:
-        data = b"".join(parts)
         size, flags = _SHORT_BYTES, 0
-        if len(data) >= _REPLY.size:
-            length, answered = _REPLY.unpack_from(data)
+        if len(parts) > 1 and len(parts[0]) < _REPLY.size:
+            parts[:] = [b"".join(parts)]
+        if parts and len(parts[0]) >= _REPLY.size:
+            length, answered = _REPLY.unpack_from(parts[0])
             end = _LENGTH_BYTES + length
-            if len(data) < end:
-                size, flags = end - len(data), socket.MSG_WAITALL
+            missing = end - sum(map(len, parts))
+            if missing > 0:
+                size, flags = missing, socket.MSG_WAITALL
             elif answered == number:
-                return data[_REPLY.size : end]
+                # This copies a large reply only once.
+                return b"".join([parts[0][_REPLY.size : end], *parts[1:]])
             else:
-                parts[:] = [data[end:]]
+                parts[:] = [b"".join(parts)[end:]]
                 continue
         parts.extend(map(stream.recv, (size,), (flags,)))
         if not parts[-1]:

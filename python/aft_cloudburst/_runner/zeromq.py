@@ -39,8 +39,7 @@ class ZeromqTransport(Transport):
         # Without this option, a restarted sidecar would get all repetitions since the last one ended.
         self._requests.immediate = 1
         self._requests.sndhwm = _QUEUED_MAX
-        self._poller = zmq.Poller()
-        self._poller.register(self._replies, zmq.POLLIN)
+        self._silence_ms = 0
         #: The file descriptors that listen at the reply address.
         self._listeners: List[int] = []
         self._bind()
@@ -62,7 +61,7 @@ class ZeromqTransport(Transport):
             self._send(number, exchange.repetition() if exchange.repetition else exchange.message)
             if exchange.is_large:
                 silence_ms = min(2 * silence_ms, _SILENCE_MS_MAX)
-        self._has_said_waiting = False
+        self._is_waiting = False
         return exchange.received[0]
 
     def leave_to_parent(self) -> None:
@@ -84,11 +83,15 @@ class ZeromqTransport(Transport):
                 self._say_waiting("none takes requests there")
 
     def _receive(self, number: bytes, silence_ms: int) -> Optional[bytes]:
-        while self._poller.poll(silence_ms):
-            reply: bytes = self._replies.recv()
+        if silence_ms != self._silence_ms:
+            self._replies.rcvtimeo = self._silence_ms = silence_ms
+        while True:
+            try:
+                reply: bytes = self._replies.recv()
+            except zmq.Again:
+                return None
             if reply.startswith(number):
                 return reply[_NUMBER.size :]
-        return None
 
     def _bind(self) -> None:
         """Bind the socket for replies, also again if a restart has emptied the sidecar's directory."""
