@@ -19,7 +19,7 @@ use clap::{Args, ValueEnum};
 /// after conflicts and failures. It reaches the store through the sidecars of the executors, and needs none of its own.
 /// To take the settings from Cloudburst's configuration file, start it with `python -m aft_cloudburst scheduler`.
 ///
-/// Clients use Cloudburst's TCP ports 5000 to 5006, and the client of `aft_cloudburst` and its commands use port 5012.
+/// Clients use Cloudburst's TCP ports 5000 to 5006, and the commands of `aft_cloudburst` use port 5012.
 /// The scheduler answers Anna's protocol itself on the ports 6450 to 6453 and 6200, whichever store the sidecars have, so
 /// Anna must not listen on the same address. Sidecars connect to port 5014 when one of their executors names this scheduler.
 /// Only that port checks the cluster key, so admit only trusted machines to the others.

@@ -13,6 +13,10 @@ def main(arguments: list[str]) -> int:
         from benchmark.cloudburst import command
 
         return command.main(program, arguments[1:])
+    if arguments[:1] == ["cloudburst-sizes"]:
+        from benchmark.cloudburst import sizes
+
+        return sizes.main(program, arguments[1:])
     from benchmark import table
 
     return table.main(program, arguments)

@@ -20,6 +20,13 @@ def replace(page: Path, mark: str, text: str) -> None:
     page.write_text(f"{before}{opening}{text}\n{closing}{after}")
 
 
+def table_of(cells: list[list[str]]) -> str:
+    """Lay out a head and further lines, whose first column has titles and the others figures."""
+    head, *lines = cells
+    rule = ["---", *["---:"] * (len(head) - 1)]
+    return "\n".join(f"| {' | '.join(line)} |" for line in (head, rule, *lines))
+
+
 def machine(program: str) -> str:
     """Begin the sentences that say what was measured, and where."""
     model = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())

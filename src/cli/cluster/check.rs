@@ -64,7 +64,7 @@ impl Installation {
         if !findings.missing.is_empty() {
             return Err(Failure(format!(
                 "nothing was started, because Cloudburst needs these parts:\n  - {}\nThe Python is {}, and --python \
-                 chooses another one. docs/cloudburst.md describes each step.",
+                 chooses another one. docs/cloudburst/move.md describes each step.",
                 findings.missing.join("\n  - "),
                 findings.python.display(),
             )));

@@ -71,7 +71,8 @@ def variants_of(bench, *arguments):
 
 
 def test_a_whole_run_has_each_store_once(bench):
-    assert [*map(str, variants_of(bench))] == ["alone", "anna", "redis", "postgres", "coordination-free"]
+    setups = ["alone", "redis", "postgres", "anna", "update-atomic", "coordination-free"]
+    assert [*map(str, variants_of(bench))] == setups
 
 
 def test_only_aft_gets_a_deployed_variant(bench):
@@ -200,18 +201,31 @@ def test_a_run_changes_only_the_marked_parts_of_the_manual(bench, tmp_path):
     (tmp_path / "docs").mkdir()
     for page in pages:
         shutil.copy(ROOT / page, tmp_path / page)
-    times = {"alone": 4, "anna": 5, "redis": 2, "postgres": 10, "coordination-free": 8}
+    times = {
+        "alone": 4,
+        "anna": 5,
+        "redis": 2,
+        "postgres": 10,
+        "update-atomic": 4,
+        "coordination-free": 8,
+    }
     results = results_of(bench, *((setup, "", ms) for setup, ms in times.items()))
     bench.report.write(tmp_path, dict.fromkeys(bench.rows.ROWS, results), "Machine: none.")
 
     [headlines], [table] = (MARKED.findall((tmp_path / page).read_text()) for page in pages)
-    assert "takes 4 ms on Cloudburst alone. With `aft`, that is 5 ms on Anna, 2 ms on Redis" in headlines
-    assert "10 ms on PostgreSQL, and 8 ms on Anna without coordination" in headlines
-    assert "with a direct response | 4 ms | 5 ms | 1.25 | 2 ms | 0.50 | 10 ms | 2.50 | 8 ms |" in table
-    assert "of eight clients | 250/s | 200/s | 0.80 | 500/s | 2.00 |" in table
+    assert "| time of a call | 4 ms | 2 ms (0.50) | 10 ms (2.50) | 5 ms (1.25) |\n" in headlines
+    assert "response | 4 ms | 2 ms (0.50) | 10 ms (2.50) | 5 ms (1.25) | 4 ms (1.00) | 8 ms" in table
+    assert "of eight clients | 250/s | 500/s (2.00) | 100/s (0.40) |" in table
     assert table.count("\n|") == 2 + len(bench.rows.ROWS)
     for page in pages:
         assert MARKED.sub("", (tmp_path / page).read_text()) == MARKED.sub("", (ROOT / page).read_text())
+
+
+@pytest.mark.parametrize(("row", "ratio"), [("direct-spread", "0.50"), ("rate-spread", "2.00")])
+def test_the_baseline_counts_with_its_better_placement(bench, row, ratio):
+    results = results_of(bench, ("alone", "", 5), ("alone", "other", 4), ("redis", "", 2))
+    *_, line = bench.report.lines(row, results, with_processes=False)
+    assert line.endswith(f"ratio {ratio}")
 
 
 def test_a_compared_variant_is_shown_with_its_change(bench):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import statistics
 import time
@@ -11,21 +12,21 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-import zmq
+from aft_cloudburst import AsyncClient
 
 import cloudburst_stores
-from anna import Reader, cpu_seconds
-from cloudburst_cluster import PATIENCE_S, Installation, load, messages, running
+from anna import cpu_seconds
+from cloudburst_cluster import PATIENCE_S, Installation, running
 
 pytestmark = cloudburst_stores.in_one_run
 CALLS = int(os.environ.get("AFT_TEST_CALLS", "300000"))
-SECONDS_MAX = 25 * 60
 #: The rate is fixed, because the store keeps each future and each id for a fixed time.
-RATE = int(os.environ.get("AFT_TEST_RATE", "300"))
-CLIENTS, ACCOUNTS = 6, 1000
+RATE = int(os.environ.get("AFT_TEST_RATE", "500"))
+SECONDS_MAX = 2 * CALLS // RATE
+CALLERS, ACCOUNTS = 50, 1000
 SAMPLE_S = 5
 GROWTH_MAX = 1.2
-PER_CALL, OF_CLIENTS = "ms of processor time per call", "ms of the clients' processor time per call"
+PER_CALL, OF_CLIENTS = "ms of processor time per call", "ms of the callers' processor time per call"
 LIVE_DATA, PER_SECOND = "bytes of live data", "calls per second"
 #: The outcome and the result of an id stay for 100 s, and all other garbage for less.
 LIFETIMES = (
@@ -38,45 +39,37 @@ LIFETIMES = (
 FUTURE_LIFETIME = ("--future-lifetime", "30")
 
 
-class Client:
-    """Half of its calls have a future and an id. The others get a direct response."""
+class Callers:
+    """Half of their calls have a future and an id. The others get a direct response."""
 
-    def __init__(self, cloudburst, dag, number):
-        self.cloudburst, self.dag, self.number = cloudburst, dag, number
+    def __init__(self, scheduler, dag, calls, rate):
+        self.scheduler, self.dag, self.wanted, self.rate = scheduler, dag, calls, rate
         self.calls = 0
 
-    def run(self, end):
-        with Reader(self.cloudburst.ip) as self.store:
-            self.responses = self.store.context.socket(zmq.PULL)
-            self.address = f"tcp://127.0.0.1:{self.responses.bind_to_random_port('tcp://127.0.0.1')}"
-            self.scheduler = self.store.context.socket(zmq.REQ)
-            self.scheduler.connect(f"tcp://{self.cloudburst.ip}:5005")
-            self.scheduler.rcvtimeo = self.responses.rcvtimeo = 1000 * PATIENCE_S
-            due = time.monotonic()
-            while self.calls < CALLS / CLIENTS and time.monotonic() < end:
-                # After a stall, a burst would distort the live data.
-                due = max(due + CLIENTS / RATE, time.monotonic() - 1)
-                time.sleep(max(0, due - time.monotonic()))
-                result = self._call()
-                assert isinstance(result, dict), result
-                self.calls += 1
+    async def run(self):
+        end = time.monotonic() + SECONDS_MAX
+        async with AsyncClient(self.scheduler, timeout=PATIENCE_S) as client:
+            await asyncio.gather(*(self._keep_calling(client, number, end) for number in range(CALLERS)))
 
-    def _call(self):
-        account = f"account {(self.calls * CLIENTS + self.number) % ACCOUNTS}"
-        call = self.dag.call({"a": [["count", account]]})
-        if self.calls % 2:
-            call.response_address = self.address
-        else:
-            call.client_id = uuid.uuid4().hex
-        self.scheduler.send(call.SerializeToString())
-        accepted = messages().GenericResponse.FromString(self.scheduler.recv())
-        assert accepted.success
-        if call.response_address:
-            return load(self.responses.recv())
-        deadline = time.monotonic() + PATIENCE_S
-        while not (stored := self.store.lww(accepted.response_id)):
-            assert time.monotonic() < deadline
-        return load(stored.value)
+    async def _keep_calling(self, client, number, end):
+        due = time.monotonic()
+        for turn in range(self.wanted // CALLERS):
+            # After a stall, a burst would distort the live data.
+            due = max(due + CALLERS / self.rate, time.monotonic() - 1)
+            if due > end:
+                return
+            await asyncio.sleep(due - time.monotonic())
+            result = await self._call(client, (turn * CALLERS + number) % ACCOUNTS, is_direct=turn % 2)
+            assert isinstance(result, dict), result
+            self.calls += 1
+
+    async def _call(self, client, account, is_direct):
+        steps = {"a": [["count", f"account {account}"]], "b": []}
+        arguments = {self.dag.function(letter): [{"steps": steps[letter]}] for letter in steps}
+        if is_direct:
+            return await client.call_dag(self.dag.name, arguments, True)
+        future = await client.call_dag(self.dag.name, arguments, client_id=uuid.uuid4().hex)
+        return await future.get()
 
 
 def processes_of(cloudburst):
@@ -98,17 +91,17 @@ def levels_of(cloudburst, pids):
     return levels
 
 
-def watch(cloudburst, clients, runs):
+def watch(cloudburst, callers, run):
     """Give a series of samples for each figure."""
     pids, series = processes_of(cloudburst), defaultdict(list)
     calls, seconds = 0, {PER_CALL: 0.0, OF_CLIENTS: 0.0}
     now = time.monotonic()
-    while not any(run.done() for run in runs):
+    while not run.done():
         time.sleep(SAMPLE_S)
         for name, level in levels_of(cloudburst, pids).items():
             series[name].append(level)
         calls_before, before, then = calls, seconds, now
-        calls, now = sum(client.calls for client in clients), time.monotonic()
+        calls, now = callers.calls, time.monotonic()
         series[PER_SECOND].append((calls - calls_before) / (now - then))
         seconds = {
             PER_CALL: sum(map(cpu_seconds, pids.values())) + cloudburst.other_store.cpu_seconds(),
@@ -124,22 +117,18 @@ def second_and_last_fifth(samples):
     return statistics.median(samples[fifth : 2 * fifth]), statistics.median(samples[-fifth:])
 
 
-@pytest.mark.own_network
-@pytest.mark.timeout(SECONDS_MAX + 600)
-@pytest.mark.parametrize("kind", cloudburst_stores.OTHERS)
-def test_data_memory_files_and_processor_time_stay_level(kind, request):
-    options = {"of_sidecars": LIFETIMES, "of_scheduler": FUTURE_LIFETIME}
-    with running(Installation(), store=kind, **options) as cloudburst:
-        dag = cloudburst.dag("ab")
-        clients = [Client(cloudburst, dag, number) for number in range(CLIENTS)]
+def growing_figures(request, kind, of_scheduler, calls, rate):
+    with running(
+        Installation(), store=kind, of_sidecars=LIFETIMES, of_scheduler=of_scheduler
+    ) as cloudburst:
+        callers = Callers(cloudburst.ip, cloudburst.dag("ab"), calls, rate)
         began = time.monotonic()
-        with ThreadPoolExecutor(CLIENTS) as pool:
-            runs = [pool.submit(client.run, began + SECONDS_MAX) for client in clients]
-            series = watch(cloudburst, clients, runs)
-        for run in runs:
-            run.result()
+        with ThreadPoolExecutor(1) as pool:
+            run = pool.submit(asyncio.run, callers.run())
+            series = watch(cloudburst, callers, run)
+        run.result()
         seconds = time.monotonic() - began
-        calls = sum(client.calls for client in clients)
+        calls = callers.calls
         assert sum(cloudburst.result(f"account {number}") for number in range(ACCOUNTS)) == calls
 
     figures = {name: second_and_last_fifth(samples) for name, samples in series.items()}
@@ -151,4 +140,17 @@ def test_data_memory_files_and_processor_time_stay_level(kind, request):
     # A slow machine does not reach RATE. If it speeds up, the store has more unexpired calls.
     (early, late), (rate_early, rate_late) = figures[LIVE_DATA], figures.pop(PER_SECOND)
     figures[LIVE_DATA] = early, late / max(1, rate_late / rate_early)
-    assert {name: pair for name, pair in figures.items() if pair[1] > GROWTH_MAX * pair[0]} == {}
+    return {name: pair for name, pair in figures.items() if pair[1] > GROWTH_MAX * pair[0]}
+
+
+@pytest.mark.own_network
+@pytest.mark.timeout(SECONDS_MAX + 600)
+@pytest.mark.parametrize("kind", cloudburst_stores.OTHERS)
+def test_data_memory_files_and_processor_time_stay_level(kind, request):
+    assert growing_figures(request, kind, FUTURE_LIFETIME, CALLS, RATE) == {}
+
+
+@pytest.mark.own_network
+@pytest.mark.timeout(SECONDS_MAX + 600)
+def test_futures_that_never_expire_count_as_a_leak(request):
+    assert LIVE_DATA in growing_figures(request, "redis", (), calls=50_000, rate=100)

@@ -20,18 +20,20 @@ from benchmark.cloudburst.stores import POSTGRES, REDIS
 CLIENTS = 8
 NODES = 2
 ALONE, ANNA, COORDINATION_FREE = "alone", "anna", "coordination-free"
+UPDATE_ATOMIC = "update-atomic"
 #: The setups, with their titles in the manual.
 SETUPS = {
     ALONE: "Cloudburst alone",
-    ANNA: "`aft` on Anna",
-    REDIS: "on Redis",
+    REDIS: "`aft` on Redis",
     POSTGRES: "on PostgreSQL",
+    ANNA: "on Anna",
+    UPDATE_ATOMIC: "on Anna at `update-atomic`",
     COORDINATION_FREE: "on Anna without coordination",
 }
 #: Cloudburst's own connection, the same with the adapter, and `aft_cloudburst.Client`.
 CLIENT_KINDS = "cloudburst", "adapter", "aft"
 #: The setups that lose no update.
-EXACT = ANNA, REDIS, POSTGRES
+EXACT = ANNA, UPDATE_ATOMIC, REDIS, POSTGRES
 
 _BENCH = Path(__file__).resolve().parents[2]
 #: The programs that need Cloudburst's Python.
@@ -54,8 +56,6 @@ class Variant:
     label: str = ""
     #: How the executors of `aft scheduler` reach their sidecars.
     transport: str = "call"
-    #: The level of the calls. Empty for the default of the sidecars.
-    isolation: str = ""
     #: Whether the DAG is deployed from a module, instead of being registered.
     is_deployed: bool = False
     #: One of `CLIENT_KINDS`.

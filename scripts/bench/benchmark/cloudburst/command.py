@@ -18,19 +18,20 @@ from benchmark.cloudburst import report, stores
 from benchmark.cloudburst.alone_cluster import AloneCluster
 from benchmark.cloudburst.cluster import ALONE, CLIENT_KINDS, SETUPS, Cluster, Variant
 from benchmark.cloudburst.machines import Machines
-from benchmark.cloudburst.prepared import SETTINGS, Prepared, faults_of_machine, option_of
-from benchmark.cloudburst.rows import ROWS, measure
+from benchmark.cloudburst.prepared import SETTINGS, Prepared, absolute, add_settings, faults_of_machine
+from benchmark.cloudburst.rows import ROWS, Layout, measure
 from benchmark.cloudburst.scheduler_cluster import TRANSPORTS, SchedulerCluster
 
 ROOT = Path(__file__).resolve().parents[4]
 _COMMAND = "scripts/benchmark cloudburst"
+_ON_TWO_NODES = "one executor on each node"
 
 
 def main(program: str, arguments: list[str]) -> int:
     """Returns 2 if something is missing, and 1 if a call has failed or has had a wrong result."""
     options = _parser().parse_intermixed_args(arguments)
     prepared = Prepared(**{name: getattr(options, name) for name in SETTINGS})
-    variants = list(_variants(_program(program), options))
+    variants = list(_variants(absolute(program), options))
     if faults := list(_faults(prepared, variants, options)):
         print(f"{_COMMAND} cannot run:", *faults, sep="\n- ", file=sys.stderr)
         return 2
@@ -52,7 +53,6 @@ def main(program: str, arguments: list[str]) -> int:
         options.in_memory,
         options.client,
         options.transport,
-        options.isolation,
     )
     if not any(choices) and options.effort >= 1:
         machine = f"{marks.machine(program)}, {prepared.versions()}."
@@ -66,35 +66,45 @@ def _measure(
 ) -> dict[str, report.Results]:
     rows = {name: ROWS[name] for name in options.rows or ROWS}
     results = {}
-    for is_spread, delay_s in sorted({row.layout for row in rows.values()}):
+    for layout in dict.fromkeys(row.layout for row in rows.values()):
         with contextlib.ExitStack() as stack:
             clusters: list[Cluster] = []
-            for number, variant in enumerate(variants):
-                layout = "spread" if is_spread else "far" if delay_s else "near"
-                folder = place / f"{layout}{number}-{variant.setup}"
-                machines = stack.enter_context(Machines(folder))
-                if variant.setup == ALONE:
-                    clusters.append(AloneCluster(machines, prepared, variant, delay_s))
-                else:
-                    clusters.append(SchedulerCluster(machines, prepared, variant, delay_s, is_spread))
+            for number, variant in enumerate(_variants_in(layout, variants)):
+                machines = stack.enter_context(
+                    Machines(place / f"{layout.name}{number}-{variant.setup}")
+                )
+                setting = machines, prepared, variant, layout.delay_s
+                is_alone = variant.setup == ALONE
+                clusters.append(
+                    AloneCluster(*setting) if is_alone else SchedulerCluster(*setting, layout.is_spread)
+                )
             with ThreadPoolExecutor() as threads:
                 list(threads.map(lambda cluster: cluster.deploy(), clusters))
                 # A process ends with the thread that has started it.
-                for cluster in clusters if is_spread else ():
-                    cluster.spread()
+                for cluster in clusters:
+                    if layout.is_spread and cluster.variant.label != _ON_TWO_NODES:
+                        cluster.spread()
                 list(threads.map(lambda cluster: cluster.fill(), clusters))
-            for name in (name for name, row in rows.items() if row.layout == (is_spread, delay_s)):
+            for name in (name for name, row in rows.items() if row.layout == layout):
                 results[name] = measure(rows[name], clusters, options.effort)
                 lines = report.lines(name, results[name], with_processes=options.processes)
                 print(*lines, sep="\n", flush=True)
     return results
 
 
+def _variants_in(layout: Layout, variants: list[Variant]) -> Iterator[Variant]:
+    for variant in variants:
+        yield dataclasses.replace(variant, transport=layout.transport or variant.transport)
+        # Where aft may choose the placement, the baseline gets the better one of two.
+        if layout.is_spread and variant.setup == ALONE:
+            yield dataclasses.replace(variant, label=_ON_TWO_NODES)
+
+
 def _variants(program: str, options: argparse.Namespace) -> Iterator[Variant]:
     adapter = options.adapter or str(ROOT / "python")
     transport = options.transport or TRANSPORTS[0]
     for setup in dict.fromkeys(options.only or SETUPS):
-        plain = Variant(setup, program, adapter, transport=transport, isolation=options.isolation or "")
+        plain = Variant(setup, program, adapter, transport=transport)
         yield plain
         if setup == ALONE:
             continue
@@ -132,20 +142,13 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         _COMMAND,
         description="Measures Cloudburst alone, and with aft on Anna, Redis and PostgreSQL, in turns.\n"
-        "A whole run takes 8 minutes, and writes docs/performance.md and README.md. It needs root.",
-        epilog="rows:\n" + "\n".join(f"  {name:12}{row.title}" for name, row in ROWS.items()),
+        "A whole run takes 10 minutes, and writes docs/performance.md and README.md. It needs root.",
+        epilog="rows:\n" + "\n".join(f"  {name:15}{row.title}" for name, row in ROWS.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
     add("rows", nargs="*", metavar="ROW", help="only print these rows")
-    for name, setting in SETTINGS.items():
-        add(
-            option_of(name),
-            metavar="PATHS" if name == "cloudburst" else "PROGRAM",
-            type=_folders if name == "cloudburst" else _program,
-            default=os.environ.get(setting.variable, ""),
-            help=f"{setting.meaning} (default: ${setting.variable})",
-        )
+    add_settings(parser, SETTINGS)
     add(
         "--adapter",
         metavar="DIR",
@@ -171,11 +174,6 @@ def _parser() -> argparse.ArgumentParser:
     )
     add("--only", action="append", choices=SETUPS, help="run only this setup; may be repeated")
     add(
-        "--isolation",
-        choices=["serializable", "update-atomic"],
-        help="the level of the calls on the stores that have levels (default: that of the sidecars)",
-    )
-    add(
         "--transport",
         choices=TRANSPORTS,
         help=f"how the executors of `aft scheduler` reach their sidecars (default: {TRANSPORTS[0]})",
@@ -185,15 +183,6 @@ def _parser() -> argparse.ArgumentParser:
     add("--check", action="store_true", help="only check that nothing is missing")
     add("--root", type=Path, default=ROOT, metavar="DIR", help="the checkout to write to")
     return parser
-
-
-def _program(text: str) -> str:
-    """Make a path absolute, since each process has a working directory of its own."""
-    return text and os.path.abspath(shutil.which(text) or text)
-
-
-def _folders(text: str) -> str:
-    return os.pathsep.join(os.path.abspath(path) for path in text.split(os.pathsep) if path)
 
 
 def _comparison(text: str) -> tuple[str, list[str]]:

@@ -83,6 +83,12 @@ class Machines(contextlib.ExitStack):
             self.check()
         del self._processes[name]
 
+    def stop(self, name: str) -> None:
+        """Kill a process."""
+        process = self._processes.pop(name)
+        process.kill()
+        process.wait()
+
     def output(self, name: str) -> str:
         """What a process has printed."""
         return (self.place / name / "output").read_text(errors="replace")
@@ -97,6 +103,10 @@ class Machines(contextlib.ExitStack):
     def processor_s(self) -> dict[str, float]:
         """The processor time of each process so far, with that of its descendants."""
         return {name: _processor_s(process.pid) for name, process in self._processes.items()}
+
+    def pid_of(self, name: str) -> int:
+        """The id of a running process."""
+        return self._processes[name].pid
 
     def _namespace(self) -> int:
         """Start a process that keeps a new namespace alive, and return its id."""

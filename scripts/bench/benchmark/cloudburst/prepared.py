@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import argparse
 import os
 import shutil
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 #: What the benchmark runs of Cloudburst. Together, these modules import all of its requirements.
@@ -37,15 +38,37 @@ def option_of(name: str) -> str:
     return "--" + name.replace("_", "-")
 
 
+def add_settings(parser: argparse.ArgumentParser, names: Iterable[str]) -> None:
+    """Add the options of these settings."""
+    for name in names:
+        setting = SETTINGS[name]
+        parser.add_argument(
+            option_of(name),
+            metavar="PATHS" if name == "cloudburst" else "PROGRAM",
+            type=_folders if name == "cloudburst" else absolute,
+            default=os.environ.get(setting.variable, ""),
+            help=f"{setting.meaning} (default: ${setting.variable})",
+        )
+
+
+def absolute(program: str) -> str:
+    """Make a path absolute, since each process has a working directory of its own."""
+    return program and os.path.abspath(shutil.which(program) or program)
+
+
+def _folders(text: str) -> str:
+    return os.pathsep.join(os.path.abspath(path) for path in text.split(os.pathsep) if path)
+
+
 @dataclass(frozen=True)
 class Prepared:
     """The value of each of `SETTINGS`. Paths are absolute, and a missing one is empty."""
 
     cloudburst: str
     python: str
-    anna_kvs: str
-    anna_route: str
-    anna_cache: str
+    anna_kvs: str = ""
+    anna_route: str = ""
+    anna_cache: str = ""
 
     def environment(self, *paths: str) -> dict[str, str]:
         """The variables of a process that imports Cloudburst."""
@@ -56,10 +79,10 @@ class Prepared:
             "OPENBLAS_NUM_THREADS": "1",
         }
 
-    def faults(self, place: str) -> Iterator[str]:
+    def faults(self, place: str, needed: Iterable[str] = SETTINGS) -> Iterator[str]:
         """Say what is wrong with the programs. An import of Cloudburst leaves a log in ``place``."""
-        for name, setting in SETTINGS.items():
-            value = getattr(self, name)
+        for name in needed:
+            setting, value = SETTINGS[name], getattr(self, name)
             if not value:
                 yield f"pass {option_of(name)} or set {setting.variable}: {setting.meaning}"
             elif name != "cloudburst" and not shutil.which(value):

@@ -2,28 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TypeAlias
 
-from benchmark.cloudburst.cluster import ALONE, SETUPS, Variant
+from benchmark.cloudburst.cluster import ALONE, ANNA, SETUPS, Variant
 from benchmark.cloudburst.rows import ROWS, Result, Row
+from benchmark.cloudburst.stores import POSTGRES, REDIS
 from benchmark.figure import RATE, Figure
-from benchmark.marks import PAGE, replace
+from benchmark.marks import PAGE, replace, table_of
 
 MARK = "cloudburst figures"
-_AMOUNTS = (
-    "{alone} on Cloudburst alone. With `aft`, that is {anna} on Anna, {redis} on Redis and "
-    "{postgres} on PostgreSQL, and {coordination-free} on Anna without coordination."
-)
 _WITH_AFT = [setup for setup in SETUPS if setup != ALONE]
+#: The rows and the columns of the README.
 _HEADLINES = {
-    "direct": f"A call of two functions with four gets and two puts takes {_AMOUNTS}",
-    "rate": f"Eight clients make such calls at {_AMOUNTS}",
-    "rate-far": f"With the store 1 ms away, they make them at {_AMOUNTS}",
-    "counter": "Eight clients increment one counter exactly at {anna} on Anna, {redis} on Redis "
-    "and {postgres} on PostgreSQL. Cloudburst alone makes such calls at {alone}, but loses increments.",
+    "direct-spread": "time of a call",
+    "rate-spread": "calls a second of eight clients",
+    "counter": "increments a second of one counter, of which Cloudburst alone loses some",
 }
+_DEFAULTS = REDIS, POSTGRES, ANNA
 
 Results: TypeAlias = dict[Variant, Result]
 """Those of one row."""
@@ -36,7 +33,7 @@ def lines(name: str, results: Results, *, with_processes: bool) -> Iterator[str]
     yield f"{name}:"
     for variant, result in results.items():
         figure = result.figure(row)
-        line = f"  {variant!s:30}{_amount(row, figure):>9}"
+        line = f"  {variant!s:36}{_amount(row, figure):>9}"
         if ALONE in plain:
             line += f"  ratio {figure / plain[ALONE]:.2f}"
         if variant.label:
@@ -49,30 +46,27 @@ def lines(name: str, results: Results, *, with_processes: bool) -> Iterator[str]
 def write(root: Path, results: dict[str, Results], machine: str) -> None:
     """Write the table and the headlines of a run of all rows."""
     figures = {name: _plain_figures(row, results[name]) for name, row in ROWS.items()}
-    table = [
-        f"| measure | {SETUPS[ALONE]} |" + "".join(f" {SETUPS[setup]} | ratio |" for setup in _WITH_AFT),
-        "| --- | ---: |" + " ---: | ---: |" * len(_WITH_AFT),
-        *(_table_line(row, figures[name]) for name, row in ROWS.items()),
-    ]
-    replace(root / PAGE, MARK, "\n".join(["", machine, "", *table, ""]))
-    headlines = [
-        "- " + text.format_map({setup: _amount(ROWS[name], figures[name][setup]) for setup in SETUPS})
-        for name, text in _HEADLINES.items()
-    ]
-    replace(root / "README.md", MARK, "\n".join(headlines))
+    titles = {name: row.title for name, row in ROWS.items()}
+    replace(root / PAGE, MARK, f"\n{machine}\n\n{_table(titles, _WITH_AFT, figures)}\n")
+    replace(root / "README.md", MARK, f"\n{_table(_HEADLINES, _DEFAULTS, figures)}\n")
 
 
 def _plain_figures(row: Row, results: Results) -> dict[str, float]:
-    return {
-        variant.setup: result.figure(row) for variant, result in results.items() if not variant.label
-    }
+    """Give the figure of each setup. That of Cloudburst alone is the best one of its placements."""
+    figures = {variant: result.figure(row) for variant, result in results.items()}
+    plain = {variant.setup: figure for variant, figure in figures.items() if not variant.label}
+    if alone := [figure for variant, figure in figures.items() if variant.setup == ALONE]:
+        plain[ALONE] = max(alone) if row.clients > 1 else min(alone)
+    return plain
 
 
-def _table_line(row: Row, figures: dict[str, float]) -> str:
-    cells = [row.title, _amount(row, figures[ALONE])]
-    for setup in _WITH_AFT:
-        cells += [_amount(row, figures[setup]), f"{figures[setup] / figures[ALONE]:.2f}"]
-    return f"| {' | '.join(cells)} |"
+def _table(titles: dict[str, str], setups: Sequence[str], figures: dict[str, dict[str, float]]) -> str:
+    cells = [["measure", *(SETUPS[setup] for setup in (ALONE, *setups))]]
+    for name, title in titles.items():
+        row, own = ROWS[name], figures[name]
+        compared = (f"{_amount(row, own[setup])} ({own[setup] / own[ALONE]:.2f})" for setup in setups)
+        cells.append([title, _amount(row, own[ALONE]), *compared])
+    return table_of(cells)
 
 
 def _amount(row: Row, figure: float) -> str:

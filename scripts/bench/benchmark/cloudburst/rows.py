@@ -6,13 +6,28 @@ import statistics
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from benchmark.cloudburst.cluster import CLIENTS, EXACT, Cluster, Variant
 
-DELAY_S = 0.001
 _CALLS_OF_TURN = 10
 _CALLS_OF_BATCH = 100
 _CROWD_TURN_S = 0.5
+
+
+class Layout(NamedTuple):
+    """Rows with the same layout run on the same clusters."""
+
+    name: str
+    delay_s: float = 0
+    #: Whether each function may run on each node.
+    is_spread: bool = False
+    #: How the executors reach their sidecars. Empty for the choice of the variant.
+    transport: str = ""
+
+
+NEAR, FAR = Layout("near"), Layout("far", delay_s=0.001)
+SPREAD, ZEROMQ = Layout("spread", is_spread=True), Layout("zeromq", transport="zeromq")
 
 
 @dataclass(frozen=True)
@@ -24,27 +39,20 @@ class Row:
     plan: str
     rounds: int
     clients: int = 1
-    delay_s: float = 0
+    layout: Layout = NEAR
     is_direct: bool = True
-    #: Whether each node has both functions, so that each sidecar commits.
-    is_spread: bool = False
     #: Whether the client waits for its futures only after it has submitted all calls of a turn.
     is_batch: bool = False
-
-    @property
-    def layout(self) -> tuple[bool, float]:
-        """Rows with the same layout run on the same clusters."""
-        return self.is_spread, self.delay_s
 
 
 ROWS = {
     "direct": Row("latency of a call with a direct response", "basic", 60),
-    "direct-far": Row("the same with the store 1 ms away", "basic", 40, delay_s=DELAY_S),
-    "rate": Row("calls a second of eight clients", "basic", 24, CLIENTS),
-    "rate-far": Row("the same with the store 1 ms away", "basic", 24, CLIENTS, DELAY_S),
-    "rate-spread": Row(
-        "calls a second with both functions on both nodes", "basic", 16, CLIENTS, is_spread=True
-    ),
+    "direct-spread": Row("the same, placed freely", "basic", 40, layout=SPREAD),
+    "direct-far": Row("the same with the store 1 ms away", "basic", 40, layout=FAR),
+    "rate": Row("calls a second of eight clients", "basic", 20, CLIENTS),
+    "rate-spread": Row("the same, placed freely", "basic", 16, CLIENTS, SPREAD),
+    "rate-far": Row("the same with the store 1 ms away", "basic", 12, CLIENTS, FAR),
+    "rate-zeromq": Row("the same over ZeroMQ IPC", "basic", 12, CLIENTS, ZEROMQ),
     "counter": Row("calls a second of eight clients on one counter", "counter", 12, CLIENTS),
     "future": Row("latency of a call with a future", "basic", 30, is_direct=False),
     "submit": Row("time to submit a call of a batch", "basic", 8, is_direct=False, is_batch=True),

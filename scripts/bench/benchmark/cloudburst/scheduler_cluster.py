@@ -7,13 +7,27 @@ import time
 from pathlib import Path
 
 from benchmark.cloudburst import stores
-from benchmark.cloudburst.cluster import ANNA, COORDINATION_FREE, NODES, PROGRAMS, Cluster, Variant
+from benchmark.cloudburst.cluster import (
+    ANNA,
+    COORDINATION_FREE,
+    NODES,
+    PROGRAMS,
+    UPDATE_ATOMIC,
+    Cluster,
+    Variant,
+)
 from benchmark.cloudburst.machines import Machine, Machines
 from benchmark.cloudburst.prepared import Prepared
 from benchmark.cloudburst.stores import POSTGRES
 
 TRANSPORTS = "call", "zeromq"
 _FUNCTIONS = "first", "second"
+#: The options of the sidecars for each setup on Anna.
+_ON_ANNA = {
+    ANNA: [],
+    UPDATE_ATOMIC: ["--default-isolation=update-atomic"],
+    COORDINATION_FREE: ["--anna-isolation=false"],
+}
 #: In its first 10 s, a scheduler lets each call read the store's log.
 _WARM_UP_S = 11
 
@@ -76,11 +90,15 @@ class SchedulerCluster(Cluster):
     def _start_store(self, delay_s: float) -> list[str]:
         """Returns the options of the sidecars."""
         setup = self.variant.setup
-        if setup in (ANNA, COORDINATION_FREE):
-            levels = "--anna-isolation" if setup == ANNA else "--anna-isolation=false"
+        if setup in _ON_ANNA:
             # This Anna has one replica, as it has for Cloudburst alone.
             risk = "--anna-durability=any"
-            return ["--storage=anna", f"--anna-routing={self._start_anna(delay_s)}", levels, risk]
+            return [
+                "--storage=anna",
+                f"--anna-routing={self._start_anna(delay_s)}",
+                risk,
+                *_ON_ANNA[setup],
+            ]
         machine = self.machines.add()
         server = stores.start(setup, self.machines, machine)
         self._wait_until(lambda: "eady to accept" in self.machines.output(setup), setup)
@@ -91,8 +109,6 @@ class SchedulerCluster(Cluster):
     def _start_sidecars(self, nodes: list[Machine], store_options: list[str]) -> None:
         peers = ",".join(node.ip for node in nodes)
         shared = [*store_options, f"--peer={peers}", f"--cluster-key={self._cluster_key}"]
-        if self.variant.isolation and self.variant.setup != COORDINATION_FREE:
-            shared.append(f"--default-isolation={self.variant.isolation}")
         for number, node in enumerate(nodes):
             own = [f"--ip={node.ip}", f"--ipc-dir={self._sockets(node)}"]
             self._start_daemon(node, f"sidecar{number}", ["sidecar", *own, *shared])
@@ -101,10 +117,12 @@ class SchedulerCluster(Cluster):
         options = [f"--ip={self._head.ip}", f"--cluster-key={self._cluster_key}"]
         if not self.variant.stores_calls:
             options.append("--calls-in-memory")
-        if not self._is_spread:
-            pairs = zip(_FUNCTIONS, nodes, strict=True)
-            options += [f"--place={function}={node.ip}" for function, node in pairs]
+        options += self._further_scheduler_options(nodes)
         self._start_daemon(self._head, "scheduler", ["scheduler", *options])
+
+    def _further_scheduler_options(self, nodes: list[Machine]) -> list[str]:
+        pairs = () if self._is_spread else zip(_FUNCTIONS, nodes, strict=True)
+        return [f"--place={function}={node.ip}" for function, node in pairs]
 
     def _start_daemon(self, machine: Machine, name: str, arguments: list[str]) -> None:
         self.machines.start(machine, name, [self.variant.program, *arguments], {})

@@ -1,6 +1,6 @@
 """A stand-in for Cloudburst's client: only the interfaces that `aft_cloudburst` touches.
 
-The tests that use the stand-in also run with a real checkout: see docs/cloudburst.md.
+The tests that use the stand-in also run with a real checkout: see docs/cloudburst/move.md.
 """
 
 import os
