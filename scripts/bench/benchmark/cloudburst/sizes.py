@@ -127,7 +127,7 @@ def _run(cluster: SizedCluster, client: str, name: str, size: int) -> list[str]:
     sizes, busy_s = cluster.peak_bytes(), cluster.machines.processor_s()["scheduler"]
     seconds, repetitions = map(float, cluster.run(client, name, size).split())
     busy_s = (cluster.machines.processor_s()["scheduler"] - busy_s) / repetitions
-    added = {daemon: peak - sizes[daemon] for daemon, peak in cluster.peak_bytes().items()}
+    added = {daemon: max(0, peak - sizes[daemon]) for daemon, peak in cluster.peak_bytes().items()}
     memory = added.pop("scheduler"), sum(added.values())
     return [_time(seconds), _time(busy_s), *(f"{amount / 2**20:,.0f} MiB" for amount in memory)]
 
@@ -149,7 +149,7 @@ def _faults(prepared: Prepared, names: list[str]) -> Iterator[str]:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         _COMMAND,
-        description="Times large calls on Redis through each interface. A whole run takes 4 minutes, "
+        description="Times large calls on Redis through each interface. A whole run takes 3 minutes, "
         "and writes docs/performance.md. It needs root.",
     )
     parser.add_argument("jobs", nargs="*", metavar="JOB", help=f"only print these: {', '.join(JOBS)}")
