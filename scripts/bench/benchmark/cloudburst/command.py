@@ -142,7 +142,7 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         _COMMAND,
         description="Measures Cloudburst alone, and with aft on Anna, Redis and PostgreSQL, in turns.\n"
-        "A whole run takes 10 minutes, and writes docs/performance.md and README.md. It needs root.",
+        "A whole run takes 12 minutes, and writes docs/performance.md and README.md. It needs root.",
         epilog="rows:\n" + "\n".join(f"  {name:15}{row.title}" for name, row in ROWS.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )

@@ -149,7 +149,7 @@ def _faults(prepared: Prepared, names: list[str]) -> Iterator[str]:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         _COMMAND,
-        description="Times large calls on Redis through each interface. A whole run takes 3 minutes, "
+        description="Times large calls on Redis through each interface. A whole run takes 4 minutes, "
         "and writes docs/performance.md. It needs root.",
     )
     parser.add_argument("jobs", nargs="*", metavar="JOB", help=f"only print these: {', '.join(JOBS)}")
