@@ -39,7 +39,8 @@ def with_references(dag: Dag, steps: dict[str, Steps], letter: str, *keys: str) 
 
 @contextlib.contextmanager
 def stopped(process: subprocess.Popen[Any]) -> Iterator[None]:
-    """Let a process go on at the end of the block. The block stops it."""
+    """Stop a process until the end of the block."""
+    process.send_signal(signal.SIGSTOP)
     try:
         yield
     finally:
@@ -97,15 +98,10 @@ def test_a_stalled_commit_holds_up_no_call_and_is_read_once_it_is_visible(
         node.name: cloudburst.dag("a", on={"a": number}) for number, node in enumerate(cloudburst.nodes)
     }
     slow, healthy = cloudburst.nodes
-    steps: Steps = [
-        ["get", prefix],
-        ["put", prefix, 1],
-        ["stop", slow.daemon.process.pid],
-        *gate(tmp_path),
-    ]
+    steps: Steps = [["get", prefix], ["put", prefix, 1], *gate(tmp_path)]
+    future = cloudburst.submit(dags[slow.name].call({"a": steps}))
+    until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
     with stopped(slow.daemon.process):
-        future = cloudburst.submit(dags[slow.name].call({"a": steps}))
-        until(lambda: runs(tmp_path / "arrived"), PATIENCE_S)
         (tmp_path / "open").touch()
         for _ in range(3):
             result = cloudburst.run(dags[healthy.name].call({"a": [["get", prefix]]}))
