@@ -4,7 +4,6 @@ import contextlib
 import ctypes
 import importlib
 import os
-import signal
 import sys
 import time
 
@@ -111,10 +110,6 @@ def _take_step(library, read, verb, words):
     elif verb == "hold the interpreter":
         # Like many C extensions, a PyDLL lets no other thread run.
         ctypes.PyDLL(None).sleep(words[0])
-    elif verb == "stop":
-        os.kill(words[0], signal.SIGSTOP)
-    elif verb == "go on":
-        os.kill(words[0], signal.SIGCONT)
     elif verb == "raise":
         raise ValueError(words[0])
     elif verb == "garble":
