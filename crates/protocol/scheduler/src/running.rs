@@ -289,7 +289,8 @@ impl Scheduler {
             Some(Ending::Missing(keys)) => self.wait_for_keys(number, keys),
             Some(Ending::Crashed(_)) => self.count_crash(first, step, function),
             Some(Ending::LacksCode(_)) => {
-                self.cluster.note_lacking(executor, &dag.steps[step].code);
+                // A new worker lacks the other functions, too, and each of them would start the run again.
+                dag.functions().for_each(|step| self.cluster.note_lacking(executor, &step.code));
                 self.make_ready(number, first.step);
             }
             Some(Ending::Declined(_) | Ending::Batch(_) | Ending::NeedsStore(_)) | None => {
@@ -391,6 +392,7 @@ impl Scheduler {
         }
         match &old {
             CallState::Running(attempt) => {
+                self.note_passed(number, attempt);
                 attempt.orders().for_each(|order| self.withdraw(order));
                 let retries = &mut self.calls.get_mut(number)?.retries;
                 retries.longest_attempt = retries.longest_attempt.max(self.now - attempt.began_at);

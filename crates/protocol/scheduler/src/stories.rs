@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aft_calls::Done;
+use aft_calls::done::Ending;
 use aft_core::abbreviated;
 
 use crate::attempt::{Attempt, Progress};
@@ -40,6 +41,12 @@ impl Call {
         let number = self.retries.attempts;
         self.attempts.reserve_exact(1);
         self.attempts.push(AttemptStory { number, began_at: now, ..AttemptStory::default() });
+    }
+
+    fn note_functions(&mut self, functions: Vec<RunStory>) {
+        if let Some(attempt) = self.attempts.last_mut() {
+            attempt.runs.extend(functions.into_iter().take(RUNS_MAX - attempt.runs.len()));
+        }
     }
 
     /// Notes why the latest attempt has not succeeded. `conflict` is its key, or empty.
@@ -239,11 +246,21 @@ impl Scheduler {
             began_at.max(call.attempts.last().map_or(began_at, |latest| latest.began_at));
         let first = (placement.step, placement.executor);
         let functions = self.functions_of_run(call, first, began_at, &done.passed_us, took);
-        let have_run: Vec<_> = functions.filter(|story| !story.took.is_zero()).collect();
+        let lacks_code = matches!(done.ending, Some(Ending::LacksCode(_)));
+        let begun = functions.take(done.passed_us.len() + usize::from(!lacks_code));
+        let have_run: Vec<_> = begun.filter(|story| !story.took.is_zero()).collect();
         let Some(call) = self.calls.get_mut(placement.call) else { return };
         call.retries.has_side_effects |= done.has_side_effects;
-        if let Some(attempt) = call.attempts.last_mut() {
-            attempt.runs.extend(have_run.into_iter().take(RUNS_MAX - attempt.runs.len()));
+        call.note_functions(have_run);
+    }
+
+    /// Notes the functions that have returned in the open runs of an attempt, which is about to end.
+    pub(crate) fn note_passed(&mut self, number: CallNumber, attempt: &Attempt) {
+        let Some(call) = self.calls.get(number) else { return };
+        let mut runs = self.runs_in_progress(call, attempt);
+        runs.iter_mut().for_each(|run| _ = run.pop());
+        if let Some(call) = self.calls.get_mut(number) {
+            call.note_functions(runs.concat());
         }
     }
 }
