@@ -56,7 +56,10 @@ class ScriptedScheduler:
             if self._socket.poll(10):
                 *envelope, request = self._socket.recv_multipart()
                 registration = Registration.FromString(request)
-                self._answer(envelope, Command.FromString(registration.command or request))
+                is_wrapped = registration.HasField("command")
+                self._answer(
+                    envelope, registration.command if is_wrapped else Command.FromString(request)
+                )
         self._context.destroy(linger=0)
 
     def _answer(self, envelope, command):

@@ -285,9 +285,8 @@ class _Delivery:
     def _ask(self, request: Any) -> Steps[Any]:
         """Give the ``CommandReply``, or ``Lost``."""
         address = self._link.address
-        body = request.SerializeToString()
-        if address.port != messages.COMMANDS_PORT:
-            body = messages.Registration(command=body).SerializeToString()
+        is_wrapped = address.port != messages.COMMANDS_PORT
+        body = (messages.Registration(command=request) if is_wrapped else request).SerializeToString()
         is_own = request is self._command or request.ticket == self._command.ticket != b""
         is_patient = is_own and not self._is_repeatable
         silence_s = _SILENCE_MAX_S if is_patient else self._silence_s

@@ -38,8 +38,7 @@ SCHEMA: wire.Schema = {
         ("delete_dag", 22, "string"),
         ("list", 23, "string"),
     ],
-    # A serialized `Command` is quicker to copy than the message.
-    "Registration": [("command", 2000, "bytes")],
+    "Registration": [("command", 2000, "Command")],
     "CommandReply": [
         ("state", 2000, "int32"),
         ("text", 2001, "string"),

@@ -15,7 +15,7 @@ use aft_sim::{Feature, Flaw, Options, StoreKind};
 use super::assert_caught;
 
 /// Each kind must have happened within this number of seeds.
-const SEEDS_MAX: u64 = 100;
+const SEEDS_MAX: u64 = 400;
 
 /// Three nodes, if they can share the store.
 fn on(store: StoreKind, feature: Feature) -> Options {

@@ -237,7 +237,8 @@ impl World<'_> {
             clock_bound: CLOCK_BOUND,
             plain_keys: store
                 .map_or(self.faults.has_plain_keys, |store| store.profile().has_plain_keys),
-            has_keyed_peers: self.faults.forge == 0.0,
+            // So each kind of store has runs with pushes, and runs without. A forged message would need the key.
+            has_keyed_peers: self.faults.has_plain_keys && self.faults.forge == 0.0,
             guards: profile.guards,
             chains_commits: profile.chains_commits,
             checks_latest: profile.checks_latest,
