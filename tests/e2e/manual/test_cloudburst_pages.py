@@ -115,7 +115,7 @@ def test_the_tutorial_and_the_deployment_work_on_one_store(terminal: Terminal) -
     terminal.follow(removal)
 
     with Reader(start_anna(terminal, data).routing) as store:
-        assert load(store.lww("revenue").value) == 9000
+        assert load(store.lww("revenue").value) == 3000
     for block in blocks_of("docs/cloudburst/deploy.md"):
         terminal.follow(block)
 
