@@ -6,16 +6,16 @@ import time
 from pathlib import Path
 
 import pytest
+from aft_cloudburst import Client
 
 import cloudburst_stores
-from aft_cloudburst import Client
 from cloudburst_cluster import PATIENCE_S, Installation, running
 
 pytestmark = [cloudburst_stores.in_one_run, pytest.mark.own_network(alone=True)]
 IN_A_TURN = 20
 #: Statuses, gossip and log scans send a few messages each second.
 BACKGROUND = 0.9
-#: The call and its result; the commit and its reply, to the sidecar and to Redis; and a push to the peer.
+#: The call and its result, the commit and its reply on two ways, and a push to the peer.
 OF_EACH_CALL = 2 + 2 + 2 + 1
 
 

@@ -1,4 +1,4 @@
-"""Consecutive functions share a run on one executor, and each still has its own time and its own error."""
+"""Consecutive functions share a run on one executor, and each keeps its own time and its own error."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ import sys
 from collections import Counter
 
 import pytest
-
 from aft_cloudburst import CallFailed
 from aft_cloudburst.testing import Cluster
+
 from cloudburst_cluster import PATIENCE_S
 from daemon import BINARY, until
 

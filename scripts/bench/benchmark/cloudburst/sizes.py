@@ -106,7 +106,9 @@ def _measure(program: str, prepared: Prepared, names: list[str], place: Path) ->
 
 def _cells_of(name: str, size: int, clusters: dict[str, SizedCluster]) -> list[str]:
     """Give the time in each column, and then what the daemons have needed in the first one."""
-    job, times, costs = JOBS[name], [], []
+    job = JOBS[name]
+    times: list[str] = []
+    costs: list[str] = []
     for client, transport in _COLUMNS.values():
         # The jobs for our client alone measure the scheduler, which does not know of transports.
         if client not in job.clients or (job.clients == _OURS and transport != TRANSPORTS[0]):
