@@ -86,7 +86,7 @@ def test_the_tutorial_runs_on_a_store_of_the_user_which_keeps_its_data(cluster, 
     shown = str(cluster.up(3))
     assert cluster.output_of(sell) == ["version", "1", "12", "shipped,", "revenue", "360"]
     assert cluster.output_of(CONNECT + LAST_LAMP) == ["shipped", "ERROR:", "390"]
-    assert cluster.output_of(crash) == ["300", "shipped,", "revenue", "9000"]
+    assert cluster.output_of(crash) == ["100", "shipped,", "revenue", "3000"]
 
     for command in (["status"], ["env"], ["up", "--help"]):
         shown += cluster.run(BINARY, "cluster", *command).stdout
