@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use aft_api::v1::Mark;
-use aft_calls::done::Ending;
 use aft_calls::executor_reply::Reply;
 use aft_calls::{Hello, PROTOCOL};
 
@@ -119,7 +118,7 @@ impl<R> Agent<R> {
         let executor = self.executors.get_mut(&id)?;
         let worker = executor.processes.remove(&sender);
         if let Some(current) = executor.end_task_of(sender, self.now) {
-            self.end_run(current.order, Ending::Crashed(Mark {}));
+            self.crash(&current);
             self.senders.forget_tasks_of(id);
         }
         worker
@@ -132,9 +131,7 @@ impl<R> Agent<R> {
         }
         self.send_statuses();
         match executor.current {
-            Some(current) if current.holder.is_some() => {
-                self.end_run(current.order, Ending::Crashed(Mark {}));
-            }
+            Some(current) if current.holder.is_some() => self.crash(&current),
             Some(current) => self.decline(current.order),
             None => {}
         }

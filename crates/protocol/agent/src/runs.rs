@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use aft_api::ErrorCode;
-use aft_api::v1::{Failure, Isolation, Retry, State, TransactRequest, TransactResponse};
+use aft_api::v1::{Failure, Isolation, Mark, Retry, State, TransactRequest, TransactResponse};
 use aft_calls::done::Ending;
 use aft_calls::executor_reply::Reply;
 use aft_calls::{
@@ -16,6 +16,7 @@ use prost::Message;
 
 use crate::accesses::AccessId;
 use crate::agent::{Agent, Asker, OrderId};
+use crate::executor::Current;
 use crate::premises;
 use crate::sequence::{Sequence, micros_of};
 use crate::transaction::{Reads, Transaction, Writes, abort_of, steps_of};
@@ -372,6 +373,15 @@ impl<R> Agent<R> {
         };
         self.send(order, to_scheduler::Message::Done(run.done(ending)));
         self.drop_run(order, &why);
+    }
+
+    /// Ends the run of a task whose process has died.
+    pub(crate) fn crash(&mut self, task: &Current) {
+        // The story of a call leaves out the functions that have taken no time.
+        if let Some(run) = self.runs.get_mut(&task.order) {
+            run.took = self.now.saturating_sub(task.since);
+        }
+        self.end_run(task.order, Ending::Crashed(Mark {}));
     }
 
     /// Forgets a run, and ends its attempt. A function that waits for the door learns why.

@@ -93,7 +93,7 @@ fn an_error_and_a_crash_name_their_function() {
             rig.report(MAIN, "", second, Some(Report { ending, ..Report::default() }));
         }
         let done = rig.done();
-        assert_eq!(done.passed_us.len(), 1);
+        assert_eq!((done.passed_us.len(), done.took_us), (1, 150_000));
         assert_eq!(matches!(done.ending, Some(Ending::Crashed(_))), crashes);
         assert!(rig.replies.is_empty());
     }
