@@ -119,6 +119,14 @@ fn is_conflict(failure: &Failure) -> bool {
     }
 }
 
+/// Describes the failure of an attempt whose outcome is settled. The door's words may still call that outcome unknown.
+fn cause_of(failure: &Failure) -> &str {
+    match failure.reason.as_str() {
+        "undecided" => "the store or a sidecar did not answer in time",
+        _ => &failure.detail,
+    }
+}
+
 /// A random pause after a number of failures, so that work which has failed together does not come back together.
 pub(crate) fn backoff(random: &mut Rng, failures: u32) -> Duration {
     let longest = FIRST_BACKOFF.saturating_mul(2_u32.saturating_pow(failures.saturating_sub(1)));
@@ -149,7 +157,7 @@ impl Scheduler {
             self.count_conflict(number, &failure.detail);
         } else if is_temporary(failure) {
             call.retries.avoided = Some(sidecar);
-            self.back_off(number, &failure.detail);
+            self.back_off(number, cause_of(failure));
         } else if failure.error_code() == ErrorCode::IdReused {
             let why = "a call with other arguments has taken effect under this client_id; unless this call repeats that one, give \
                        each call an id of its own, or start the schedulers with --client-id client";
@@ -268,5 +276,17 @@ impl Scheduler {
             number,
             Answer::Failed(kind, format!("gave up after {attempts} attempts: {why}")),
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_settled_attempt_is_not_called_unknown() {
+        let late = Failure::new(ErrorCode::OutcomeUnknown, "undecided", "the outcome is not known");
+        assert!(!cause_of(&late).contains("not known"));
+        assert_eq!(cause_of(&silence()), silence().detail);
     }
 }
