@@ -167,6 +167,11 @@ def test_a_timeout_tells_whether_the_call_may_take_effect(scheduler, client_of, 
     assert (type(raised.value), raised.value.call_id) == (aft_cloudburst.Timeout, "call 1")
 
 
+def test_a_timeout_before_the_first_reply_does_not_blame_the_scheduler(scheduler, client_of):
+    with pytest.raises(aft_cloudburst.Timeout, match="the request has not ended, or the scheduler"):
+        client_of(scheduler(SILENCE)).call_dag("sell", {}, True, timeout=1)
+
+
 def test_a_call_in_doubt_stays_so_when_no_scheduler_is_left(scheduler, client_of):
     with pytest.raises(aft_cloudburst.Timeout, match="may have taken effect") as raised:
         client_of(scheduler(DEATH)).call_dag("sell", {}, True, client_id="order", timeout=1)

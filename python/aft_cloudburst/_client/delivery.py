@@ -304,10 +304,14 @@ class _Delivery:
     def _note_loss(self, address: Address, lost: Lost) -> None:
         is_silent = lost.cause is None
         # The end of the caller's own time is no news about the scheduler.
-        if is_silent and self._cause and not self._limit.left_s():
+        is_late = is_silent and not self._limit.left_s()
+        if is_late and self._cause:
             return
         self._cause = f"the scheduler {address.host} does not answer on port {address.port}"
-        if is_silent:
+        # A healthy scheduler holds its first reply for a second, which may be all of that time.
+        if is_late and self._has_reached_scheduler:
+            self._cause = f"the request has not ended, or {self._cause}"
+        elif is_silent:
             self._silence_s = min(2 * self._silence_s, _SILENCE_MAX_S)
         else:
             self._cause += f" ({lost.cause})"
