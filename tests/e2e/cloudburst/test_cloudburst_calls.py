@@ -124,8 +124,9 @@ def test_a_story_names_the_conflict_of_each_attempt(cloudburst, prefix, tmp_path
     assert f"aft_cloudburst_call_seconds_count{labels}}} 1\n" in metrics
 
 
+@pytest.mark.parametrize("by", ["client_id", "first", "duplicate"])
 def test_a_running_call_and_its_duplicate_are_seen_and_cancelled(
-    cloudburst, prefix, tmp_path, closed_gate
+    cloudburst, prefix, tmp_path, closed_gate, by
 ):
     dag = cloudburst.dag("a")
     call = dag.call({"a": [["put", prefix, 1], *closed_gate]}, client_id=prefix)
@@ -138,7 +139,9 @@ def test_a_running_call_and_its_duplicate_are_seen_and_cancelled(
     assert [one["runs"]["call"] for one in overview["executors"] if one["runs"]] == [first]
     assert [one["id"] for one in overview["oldest"]] == [first, duplicate]
 
-    assert cloudburst.operate("cancel", prefix).returncode == 0
+    name = {"client_id": prefix, "first": first, "duplicate": duplicate}[by]
+    assert cloudburst.operate("cancel", name).returncode == 0
+    assert cloudburst.calls()["oldest"] == []
     for key in (first, duplicate):
         assert error_of(cloudburst.result(key)) == "ERROR: the call was cancelled"
     (tmp_path / "open").touch()

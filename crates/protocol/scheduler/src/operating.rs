@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::answering::Answer;
-use crate::call::CallNumber;
+use crate::call::{Call, CallNumber};
 use crate::cluster::ExecutorId;
 use crate::orders::Work;
 use crate::scheduler::{Reply, RequestId, Scheduler};
@@ -19,19 +19,20 @@ pub(crate) struct Cancelling {
     is_late: bool,
 }
 
+/// The id that a call shares with its duplicates.
+fn operation_of(call: &Call) -> &str {
+    call.once.as_ref().map_or(&call.id, |once| &once.id)
+}
+
 impl Scheduler {
     /// Ends the call with this id, `client_id` or output key, together with its duplicates.
     pub(crate) fn cancel(&mut self, request: RequestId, name: &str) {
-        let numbers = self.calls_named(name);
-        let calls = || numbers.iter().filter_map(|number| self.calls.get(*number));
-        let operations: BTreeSet<_> =
-            calls().map(|call| call.once.as_ref().map_or(&call.id, |once| &once.id)).collect();
-        match operations.len() {
-            0 => return self.reply(request, Reply::Cancelled(Cancellation::NotFound)),
-            1 => {}
-            count => return self.reply(request, Reply::Cancelled(Cancellation::Ambiguous(count))),
-        }
-        let may_commit = calls().any(|call| call.may_commit());
+        let numbers = match self.calls_of_operation(name) {
+            Ok(numbers) => numbers,
+            Err(why) => return self.reply(request, Reply::Cancelled(why)),
+        };
+        let may_commit =
+            numbers.iter().filter_map(|number| self.calls.get(*number)).any(Call::may_commit);
         for number in &numbers {
             if let Some(call) = self.calls.get_mut(*number) {
                 call.is_cancelled = true;
@@ -45,6 +46,22 @@ impl Scheduler {
         self.cancellings.push(Cancelling { request, open, stories: Vec::new(), is_late: false });
         // The youngest goes first, because the end of an older duplicate would start it.
         numbers.into_iter().rev().for_each(|number| self.answer(number, Answer::Cancelled));
+    }
+
+    /// The call with this name and its duplicates, the oldest first. A duplicate that stayed would commit what was cancelled.
+    fn calls_of_operation(&self, name: &str) -> Result<Vec<CallNumber>, Cancellation> {
+        let named = self.calls.unfinished().filter(|(_, call)| call.has_name(name));
+        let operations: BTreeSet<_> = named.map(|(_, call)| operation_of(call)).collect();
+        match operations.len() {
+            0 => return Err(Cancellation::NotFound),
+            1 => {}
+            count => return Err(Cancellation::Ambiguous(count)),
+        }
+        let all =
+            self.calls.unfinished().filter(|(_, call)| operations.contains(operation_of(call)));
+        let mut numbers: Vec<_> = all.map(|(number, _)| number).collect();
+        numbers.sort_unstable();
+        Ok(numbers)
     }
 
     /// Takes the story of a call whose stage has ended, or `None` if the call has turned out to have a result.

@@ -136,7 +136,7 @@ impl Scheduler {
         self.directory.first_sequence.map(|_| self.directory.catalog.versions())
     }
 
-    pub(crate) fn calls_named(&self, name: &str) -> Vec<CallNumber> {
+    fn calls_named(&self, name: &str) -> Vec<CallNumber> {
         let named = self.calls.unfinished().filter(|(_, call)| call.has_name(name));
         let mut numbers: Vec<_> = named.map(|(number, _)| number).collect();
         numbers.sort_unstable();
