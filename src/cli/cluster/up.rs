@@ -219,7 +219,7 @@ fn complete(mut cluster: Cluster, args: &UpArgs) -> Result<Cluster> {
     let count = cluster.active_nodes().count();
     if let Some(difference) = args.difference(&cluster) {
         return Err(Failure(format!(
-            "another cluster of {count} is up already, {difference}; run aft cluster down first, which removes its data"
+            "another cluster of {count} exists already, {difference}; run aft cluster down first, which removes its data"
         )));
     }
     cloudburst::prepare(&mut cluster)?;

@@ -86,7 +86,7 @@ def test_a_cluster_on_redis_supports_isolation_and_keeps_its_data(local: LocalCl
         client.run(lambda txn: txn.put("alice", txn.get("alice") or b"1"), isolation="serializable")
     local.nodes("restart", "1")
     assert local.succeeds(1, "get", "alice")
-    assert "is up already" in local.refusal("up", "--store", "anna")
+    assert "exists already" in local.refusal("up", "--store", "anna")
 
 
 def test_the_default_directory_is_among_the_users_state_and_redis_syncs_each_commit(local, place):
