@@ -179,15 +179,34 @@ fn copy(
     ) -> Result<Copied, TransferError>,
 ) -> Result<Copied, ExitCode> {
     let selection = direct.read().map_err(|error| super::fail(&error, EXIT_USAGE))?;
-    run(store, |config, progress| {
+    let copied = run(store, |config, progress| {
         let mut copied = command(config, &selection.options, progress)?;
         copied.gaps.missing = selection.not_found(&copied.gaps.missing);
-        if warns {
+        if warns && !is_empty(&copied.totals) {
             warn_of_unlisted_ids(config);
+        }
+        if warns {
             direct_values::warn_of_gaps(config, &copied.gaps);
         }
         Ok(copied)
-    })
+    })?;
+    // A wrong prefix or database looks like an empty store, and a scheduled backup is judged only by its status.
+    if is_empty(&copied.totals) { Err(ExitCode::FAILURE) } else { Ok(copied) }
+}
+
+fn is_empty(totals: &Totals) -> bool {
+    totals.keys == 0 && totals.outcomes == 0 && totals.direct.is_empty()
+}
+
+fn report_emptiness(config: &Config) {
+    let advice = match config.store.kind {
+        StorageKind::Redis => "; if your data has another prefix, pass it in --redis-prefix",
+        StorageKind::Postgres => {
+            "; if your data is in another schema, pass it in --postgres-schema"
+        }
+        _ => "",
+    };
+    output::print_error(format_args!("the store {} is empty{advice}", config.store.description()));
 }
 
 /// A shared store cannot list its outcomes, so a copy finds an id only by a current value. Each remembered id has one.
@@ -236,8 +255,8 @@ fn run<T: AsRef<Totals>>(
     });
     line.finish_and_clear();
     let done = done.map_err(|error| super::fail(&error, 1))?;
-    if done.as_ref().outcomes == 0 && done.as_ref().direct.is_empty() {
-        output::print_error(format_args!("the store {} is empty", config.store.description()));
+    if is_empty(done.as_ref()) {
+        report_emptiness(&config);
     }
     Ok(done)
 }

@@ -103,7 +103,30 @@ def test_the_tutorial_runs_on_a_store_of_the_user_which_keeps_its_data(cluster, 
     cluster.state("down")
     assert (cluster.processes(), cluster.directory.exists()) == ([], False)
     cluster.up(1)
-    assert cluster.output_of(CONNECT + LAST_LAMP) == ["shipped", "ERROR:", "9030"]
+    assert cluster.output_of(CONNECT + LAST_LAMP) == ["shipped", "ERROR:", "3030"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "namespace"),
+    [("redis", "--redis-prefix=cloudburst:"), ("postgres", "--postgres-schema=cloudburst")],
+)
+def test_a_backup_of_a_store_of_the_user_is_restored(cluster, url_of, place, kind, namespace):
+    server, url = url_of(kind)
+    store, backup = [f"--store={url}", namespace], str(place / "backup")
+    cluster.up(1, "--store", url)
+    cluster.output_of(cloudburst_tutorial.as_one_program())
+    cluster.state("down")
+    del cluster.environment["AFT_CONFIG"]
+    assert cluster.run(BINARY, "backup", *store, backup).returncode == 0
+    if kind == "redis":
+        server.cli("FLUSHALL")
+    else:
+        server.sql("DROP SCHEMA cloudburst CASCADE")
+    pipe = 'backup=$1; shift; "$0" export --store "$backup" | "$0" import --create "$@"'
+    restored = cluster.run("sh", "-c", pipe, BINARY, backup, *store)
+    assert restored.returncode == 0, restored.stderr
+    cluster.up(1, "--store", url)
+    assert cluster.output_of(CONNECT + LAST_LAMP) == ["shipped", "ERROR:", "390"]
 
 
 def test_two_prefixes_keep_two_applications_apart(cluster, url_of):

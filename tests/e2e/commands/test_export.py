@@ -269,6 +269,22 @@ def test_a_value_that_anna_has_lost_is_not_taken_for_deleted(
     assert [command(one, *storage(server)).returncode for one in ("check", "export")] == [3, 1]
 
 
+@pytest.mark.parametrize(
+    ("shared", "option"),
+    [("redis", "--redis-prefix"), ("postgres", "--postgres-schema")],
+    indirect=["shared"],
+)
+def test_a_copy_that_misses_the_data_fails_and_names_the_option(start, place, shared, option):
+    daemon = start(*shared, option, "shop")
+    fill(daemon)
+    assert daemon.terminate(60) == 0
+    for words in (["export"], ["backup", str(place / "copy")]):
+        ended = command(*words, *shared)
+        assert (ended.returncode, option.encode() in ended.stderr) == (1, True)
+        assert len(ended.stderr.splitlines()) == 1
+    assert command("backup", str(place / "right"), *shared, option, "shop").returncode == 0
+
+
 @pytest.mark.parametrize("shared", ["redis"], indirect=True)
 def test_a_wrong_command_harms_no_store(
     start: Callable[..., Daemon], place: Path, shared: Sequence[str]

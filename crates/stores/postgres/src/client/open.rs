@@ -82,6 +82,16 @@ pub enum OpenError {
         /// The statements that create the tables.
         sql: String,
     },
+    /// The tables do not exist, and the caller only reads.
+    #[error(
+        "the database at {address} has no tables of aft in the schema {schema:?}; if your data is in another schema, pass it in --postgres-schema"
+    )]
+    NothingToRead {
+        /// The servers, without passwords.
+        address: String,
+        /// The schema.
+        schema: String,
+    },
     /// An older version of aft made the tables.
     #[error(
         "the tables in the schema {schema:?} at {address} have the format {found}, and this aft needs {FORMAT}. Stop all older sidecars. Then start one sidecar with --create as the owner of the tables, or run these statements, and grant the privileges of docs/stores/postgres.md:\n\n{sql}"
@@ -182,7 +192,13 @@ pub fn open_ephemeral(
 pub fn open_to_read(options: &ConnectOptions) -> BoxFuture<'_, Result<PostgresServer, OpenError>> {
     Box::pin(async move {
         let opening = Opening::connect(options, false).await?;
-        opening.check(&opening.look().await?).await?;
+        let found = opening.look().await?;
+        // New tables would not help a reader, who looks for data that exists.
+        if !found.has_tables {
+            let (address, schema) = (options.address.to_string(), options.schema.clone());
+            return Err(OpenError::NothingToRead { address, schema });
+        }
+        opening.check(&found).await?;
         Ok(opening.into_server(Amendment::None))
     })
 }
