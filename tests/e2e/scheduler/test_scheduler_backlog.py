@@ -136,7 +136,7 @@ def test_a_restored_store_runs_the_calls_that_were_waiting(tmp_path):
 
 
 @pytest.mark.parametrize("store", [sites.anna_server, sites.anna_without_levels])
-def test_a_waiting_call_shares_keys_of_anna_and_leaves_three(store, tmp_path):
+def test_a_waiting_call_shares_keys_of_anna_and_leaves_four(store, tmp_path):
     calls, hold = 1000, tmp_path / "hold"
     hold.touch()
     with running(store, nodes=1) as cluster:
@@ -154,4 +154,6 @@ def test_a_waiting_call_shares_keys_of_anna_and_leaves_three(store, tmp_path):
         hold.unlink()
         for future in futures:
             future.get()
-        assert (keys() - before) / calls < 3.2
+        # The fourth key comes when the collector deletes the call's record.
+        until(lambda: (keys() - before) / calls > 3.9, PATIENCE_S)
+        assert (keys() - before) / calls < 4.2
