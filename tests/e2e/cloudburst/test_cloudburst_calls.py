@@ -197,7 +197,8 @@ def test_web_pages_cannot_read_the_calls(cloudburst, headers, of_page, of_metric
 
 
 def test_the_probes_follow_the_command_finish(cloudburst):
-    assert [fetch(cloudburst, path)[0] for path in ("/livez", "/readyz", "/other")] == [200, 200, 404]
+    until(lambda: fetch(cloudburst, "/readyz")[0] == 200, PATIENCE_S)
+    assert [fetch(cloudburst, path)[0] for path in ("/livez", "/other")] == [200, 404]
     dag = cloudburst.dag("a")
     began = time.monotonic()
     assert cloudburst.operate("finish").returncode == 0

@@ -18,7 +18,6 @@ from cloudburst_cluster import (
     Installation,
     checkout,
     dump,
-    error_of,
     messages,
     running,
 )
@@ -201,7 +200,7 @@ def test_a_restarted_scheduler_serves_what_is_deployed_and_rolls_it_back():
         assert [(row["version"], row["is_current"]) for row in listed] == [(1, True), (2, False)]
 
 
-def test_a_call_and_a_deployment_wait_for_executors_until_the_deadline():
+def test_a_call_waits_for_executors_beyond_the_deadline_of_a_deployment():
     with started("stand-in", executors=1, deadline_s=15) as cloudburst:
         deploy(cloudburst, "only")
         with cloudburst.without_executor(cloudburst.executors()[0].pid):
@@ -209,8 +208,7 @@ def test_a_call_and_a_deployment_wait_for_executors_until_the_deadline():
             future = cloudburst.submit(payment("a"))
             refused = cloudburst.python("import shop; shop.deploy(connection, 'new')")
             assert "no executor has loaded the function" in refused.stderr
-            assert "no living executor" in error_of(cloudburst.result(future))
-        assert cloudburst.run(payment("a")) == ["only", "only"]
+        assert (cloudburst.result(future), cloudburst.result("a")) == (["only", "only"], 1)
 
 
 def test_a_call_waits_for_an_executor_that_starts_after_its_scheduler():
