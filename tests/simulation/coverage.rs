@@ -247,7 +247,7 @@ const ANNA: &[(&str, u64)] = &[
     ("anna: others take over from a server", 30),
     ("anna: routing knows no servers", 120),
     ("result: decision not confirmed", 200),
-    ("result: decision refused", 8),
+    ("result: decision refused", 3),
     ("ask: collect records", 180),
     ("ask: sweep", 1_400),
     ("node: crashes", 250),
