@@ -124,7 +124,7 @@ def test_only_the_clients_of_aft_scheduler_have_cloudburst(bench, tmp_path, is_s
     assert [paths[name] for name in ("executor0", "executor1", "clients")] == [
         "adapter",
         "adapter",
-        "checkout",
+        "adapter:checkout",
     ]
     assert "--transport=zeromq" in machines.commands["executor0"]
     assert not any("isolation" in word for word in machines.commands["sidecar1"])

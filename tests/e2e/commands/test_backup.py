@@ -189,6 +189,8 @@ def test_a_reader_that_stalls_keeps_neither_requests_nor_the_end_waiting(
 
 def test_a_backup_overwrites_nothing(start: Callable[..., Daemon], place: Path) -> None:
     daemon = start()
+    with aft.Client(daemon.ipc, deadline=60) as client:
+        client.put("k", b"v")
     backup(daemon, place / "copy")
     (place / "papers").mkdir()
     (place / "papers/letter").write_text("")
