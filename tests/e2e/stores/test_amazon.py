@@ -210,7 +210,10 @@ def test_what_the_original_left_must_be_there(place: Path) -> None:
 
 
 def test_a_store_without_isolation_levels_needs_a_choice_but_can_be_exported(ours, start, place):
-    assert start(*ours.options).terminate() == 0
+    first = start(*ours.options)
+    with aft.Client(first.ipc, deadline=120) as client:
+        client.put("k", b"v")
+    assert first.terminate() == 0
     (choice,) = ours.choice
     ours.choice = ()
     where = ["--ipc-dir", str(place / "undecided"), "--admin", "127.0.0.1:0"]

@@ -383,7 +383,10 @@ def test_a_new_store_in_a_cluster_gets_the_levels_and_one_without_them_needs_a_c
             assert client.increment("counter") == number
 
     plain = on(cluster, "--redis-prefix", "plain:")
-    assert start(*plain, "--redis-isolation=false").terminate() == 0
+    first = start(*plain, "--redis-isolation=false")
+    with aft.Client(first.ipc, deadline=120) as client:
+        client.put("k", b"v")
+    assert first.terminate() == 0
     assert all("--redis-isolation=false" in said for said in refusals(place, *plain))
     assert run("backup", *plain, str(place / "copy")).returncode == 0
     assert start(*plain, "--default-isolation=read-atomic").terminate() == 0
